@@ -1,7 +1,7 @@
 //! Reads `~/.aws/config` and `~/.aws/credentials` for the AWS SDK.
 //!
 //! On its own, the SDK rejects both files if one has a BOM or indented keys, and it skips a file that is not UTF-8. So
-//! it gets the text that the file's author means.
+//! it gets one text with the profiles that their author means.
 
 use std::{
     env, fmt,
@@ -12,7 +12,7 @@ use tasklock_connect::{named, read_if_present, warn_of_other_encoding};
 use tasklock_core::__private::warn;
 
 use crate::{
-    identity::{Profiles, TOKEN_FILE},
+    identity::{Profiles, Source, TOKEN_FILE, assumes_role, name_for_sdk},
     syntax::{Document, normalize},
     token::TokenSource,
 };
@@ -21,15 +21,9 @@ use crate::{
 pub struct Files {
     config: File,
     credentials: File,
-    profile: String,
-}
-
-/// The content of both files, for the SDK.
-pub struct Texts {
-    /// Stands for `~/.aws/config`.
-    pub config: String,
-    /// Stands for `~/.aws/credentials`.
-    pub credentials: String,
+    pub(crate) profiles: Profiles,
+    /// The profile that the user has named.
+    named: Option<String>,
 }
 
 pub(crate) struct File {
@@ -38,20 +32,21 @@ pub(crate) struct File {
 }
 
 impl Files {
-    /// Reads the files where the SDK searches for them.
+    /// Reads the files where the SDK searches for them. Without a name, the profile is `default`.
     #[must_use]
-    pub fn read(profile: &str) -> Self {
+    pub fn read(profile: Option<&str>) -> Self {
         let config = File::read(locate("AWS_CONFIG_FILE", "~/.aws/config"));
         let credentials = File::read(locate("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials"));
         Files::new(config, credentials, profile)
     }
 
-    pub(crate) fn new(config: File, credentials: File, profile: &str) -> Self {
-        Files { config, credentials, profile: profile.to_owned() }
+    pub(crate) fn new(config: File, credentials: File, profile: Option<&str>) -> Self {
+        let profiles = Profiles::new(&config.document, &credentials.document);
+        Files { config, credentials, profiles, named: profile.map(str::to_owned) }
     }
 
-    /// Checks the files of a client that takes its credentials from the profile, if the profile has any.
-    pub fn check(&self) -> Result<(), String> {
+    /// Checks that both files have only valid lines.
+    pub fn check_syntax(&self) -> Result<(), String> {
         for file in [&self.config, &self.credentials] {
             if let Some(line) = file.document.invalid_line {
                 return Err(format!(
@@ -63,51 +58,85 @@ impl Files {
         Ok(())
     }
 
+    /// Checks the files and the profile's name, for a client that takes its credentials from the profile, if that has any.
+    pub fn check(&self) -> Result<(), String> {
+        self.check_syntax()?;
+        // Without any content, the machine may be one that has only a role.
+        let has_content = [&self.config, &self.credentials].iter().any(|file| !file.document.sections.is_empty());
+        match &self.named {
+            Some(name) if has_content && !self.has_profile() => Err(self.undefined(name, "correct its name")),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns whether any file defines the profile.
     #[must_use]
     pub fn has_profile(&self) -> bool {
-        self.profiles().get(&self.profile).is_some()
+        self.profiles.get(self.profile()).is_some()
     }
 
-    /// Returns the files as their author means them. Call [`check`](Files::check) first, unless other credentials come
-    /// first.
+    /// Returns whether the profile names a source of credentials, even an incomplete one. No role may then replace it.
     #[must_use]
-    pub fn texts(&self) -> Texts {
-        Texts { config: self.config.text(), credentials: self.credentials.text() }
+    pub fn names_source(&self) -> bool {
+        !matches!(self.profiles.source(self.profile()), Source::None)
+    }
+
+    /// Returns whether the profile has a role that needs the credentials of another source.
+    #[must_use]
+    pub fn assumes_role(&self) -> bool {
+        self.profiles.get(self.profile()).is_some_and(assumes_role)
+    }
+
+    /// Returns the message for a profile that supplies no credentials.
+    #[must_use]
+    pub fn why_no_credentials(&self) -> String {
+        match self.profiles.source(self.profile()) {
+            Source::Undefined(name) => self.undefined(&name, "correct `source_profile`"),
+            _ => "no AWS file has credentials for it".to_owned(),
+        }
+    }
+
+    /// Returns both files as one config file for the SDK. It omits an invalid file, so call [`check`](Files::check) first,
+    /// unless other credentials come first.
+    #[must_use]
+    pub fn text(&self) -> String {
+        self.profiles.text()
+    }
+
+    /// Returns the name that the profile has in [`text`](Files::text).
+    #[must_use]
+    pub fn name_in_text(&self) -> String {
+        name_for_sdk(self.profile())
     }
 
     /// Returns the source of a token that the SDK reads to log in with the profile.
     #[must_use]
     pub fn token_of_profile(&self) -> Option<TokenSource> {
-        let source = self.profiles().source(&self.profile)?;
+        let Source::Settings(source) = self.profiles.source(self.profile()) else { return None };
         match source.get("credential_source") {
             Some(name) if name.eq_ignore_ascii_case("EcsContainer") => TokenSource::of_container(),
             _ => source.get(TOKEN_FILE).map(|file| TokenSource::WebIdentity(file.into())),
         }
     }
 
-    /// Returns the source of a token that the SDK reads if it tries the profile first, and then the roles of the
-    /// environment.
-    #[must_use]
-    pub fn token_source(&self) -> Option<TokenSource> {
-        let has_credentials = self.profiles().source(&self.profile).is_some();
-        if has_credentials { self.token_of_profile() } else { TokenSource::of_environment() }
+    /// Returns a setting of the profile.
+    pub(crate) fn setting(&self, name: &str) -> Option<&str> {
+        self.profiles.get(self.profile())?.get(name).map(String::as_str)
     }
 
-    fn profiles(&self) -> Profiles<'_> {
-        Profiles { config: &self.config.document, credentials: &self.credentials.document }
+    fn profile(&self) -> &str {
+        self.named.as_deref().unwrap_or("default")
+    }
+
+    fn undefined(&self, name: &str, advice: &str) -> String {
+        let [config, credentials] = [&self.config, &self.credentials].map(|file| named(&file.path));
+        format!("no AWS file defines the profile {name:?}: {advice}, or add it to {config} or {credentials}")
     }
 }
 
 impl fmt::Debug for Files {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Files")
-    }
-}
-
-impl fmt::Debug for Texts {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Texts")
     }
 }
 
@@ -126,11 +155,6 @@ impl File {
 
     pub(crate) fn new(path: PathBuf, content: &[u8]) -> Self {
         File { path, document: Document::parse(normalize(content)) }
-    }
-
-    /// Returns no text for an invalid file, because the SDK would then reject the other file, too.
-    fn text(&self) -> String {
-        if self.document.invalid_line.is_some() { String::new() } else { self.document.text.clone() }
     }
 }
 
@@ -155,6 +179,6 @@ fn home() -> Option<String> {
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(content: &[u8]) {
     let file = || File::new(PathBuf::from("config"), content);
-    let files = Files::new(file(), file(), "default");
-    _ = (files.check(), files.has_profile(), files.token_of_profile(), files.texts());
+    let files = Files::new(file(), file(), None);
+    _ = (files.check(), files.has_profile(), files.token_of_profile(), files.text());
 }

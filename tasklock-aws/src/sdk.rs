@@ -11,6 +11,7 @@
 
 use std::{cell::Cell, env, error::Error, iter};
 
+use aws_config::{BehaviorVersion, profile::ProfileFileCredentialsProvider, provider_config::ProviderConfig};
 use aws_credential_types::{
     Credentials,
     provider::{ProvideCredentials, error::CredentialsError},
@@ -40,7 +41,7 @@ use tasklock_core::{
     backend::{BackendError, StepResult},
 };
 
-use crate::{files::Texts, refusal::is_refusal, rotation::Rotation, token::without_container_token};
+use crate::{files::Files, refusal::is_refusal, rotation::Rotation, token::without_container_token};
 
 tokio::task_local! {
     /// Whether a failure of this task's load may be transient: the load has sent a request, and the last request has
@@ -57,14 +58,52 @@ struct Observer(SharedHttpConnector);
 #[derive(Debug)]
 pub struct MissingProvider;
 
-/// Returns `None` if the provider has no source. Its HTTP client must be [`observed`].
-pub async fn load(provider: &impl ProvideCredentials) -> StepResult<Option<Credentials>> {
+/// Returns the SDK's behaviour that this crate is tested with. With `latest()`, a user's `cargo update` could change retries
+/// and time limits.
+#[must_use]
+#[allow(deprecated, reason = "the SDK deprecates each version when it adds the next one")]
+pub fn behavior_version() -> BehaviorVersion {
+    BehaviorVersion::v2026_12_14()
+}
+
+/// Loads the credentials of the profile, and of no other source. The HTTP client of `config` must be [`observed`].
+///
+/// The SDK's own chain would skip a profile that it cannot use, and continue with the role of the container or instance.
+pub async fn load_profile(profiles: &Files, config: ProviderConfig) -> StepResult<Credentials> {
+    if let Some(token) = profiles.token_of_profile() {
+        token.check().map_err(BackendError::fatal)?;
+    }
+    if profiles.assumes_role() && profiles.has_endpoint("sts") {
+        profiles.check_no_fips().map_err(|problem| BackendError::fatal(format!("STS: {problem}")))?;
+    }
+    let mut config = config.with_behavior_version(Some(behavior_version()));
+    if profiles.has_issuer_endpoint() {
+        config = config.with_use_dual_stack(Some(false));
+    }
+    // Each load has its own provider, because a provider reports the fault of a profile only once.
+    let provider = ProfileFileCredentialsProvider::builder().configure(&config).profile_files(files(profiles));
+    let provider = provider.profile_name(profiles.name_in_text()).build();
+    load(&provider, |reason| match reason {
+        Some(reason) => format!("{} ({reason})", profiles.why_no_credentials()),
+        None => profiles.why_no_credentials(),
+    })
+    .await
+}
+
+/// Loads credentials with a provider, whose HTTP client must be [`observed`]. If the provider has no source,
+/// `without_source` gets the SDK's reason, and returns the message.
+pub async fn load(
+    provider: &impl ProvideCredentials,
+    without_source: impl FnOnce(Option<String>) -> String + Send,
+) -> StepResult<Credentials> {
     let load = async { (provider.provide_credentials().await, IS_TRANSIENT.with(Cell::get)) };
     let (loaded, is_transient) = IS_TRANSIENT.scope(Cell::new(false), load).await;
     match loaded {
-        Ok(credentials) => Ok(Some(credentials)),
+        Ok(credentials) => Ok(credentials),
         // Most machines have no metadata service, which the SDK tries last.
-        Err(CredentialsError::CredentialsNotLoaded(_)) => Ok(None),
+        Err(error @ CredentialsError::CredentialsNotLoaded(_)) => {
+            Err(BackendError::fatal(without_source(error.source().map(|_| describe(&error)))))
+        }
         Err(error @ CredentialsError::InvalidConfiguration(_)) => Err(BackendError::fatal(describe(&error))),
         Err(error) if tls_failure(&error).is_some() => {
             let advice = "TLS to the credential source failed: for a private CA, set AWS_CA_BUNDLE";
@@ -188,6 +227,6 @@ pub fn authorities() -> TlsContext {
 
 /// Returns the files that the SDK reads instead of those in `~/.aws`.
 #[must_use]
-pub fn files(Texts { config, credentials }: Texts) -> EnvConfigFiles {
-    EnvConfigFiles::builder().with_contents(Kind::Config, config).with_contents(Kind::Credentials, credentials).build()
+pub fn files(files: &Files) -> EnvConfigFiles {
+    EnvConfigFiles::builder().with_contents(Kind::Config, files.text()).build()
 }

@@ -47,6 +47,8 @@ pub(crate) struct Document {
     pub(crate) text: String,
     /// The sections, keyed by their header with one space between its words.
     pub(crate) sections: BTreeMap<String, Section>,
+    /// The keys of `sections`, in the order of the file.
+    pub(crate) headers: Vec<String>,
     /// The number of the first invalid line. For such a line, the SDK rejects both files.
     pub(crate) invalid_line: Option<usize>,
 }
@@ -70,6 +72,15 @@ impl Document {
         Document { text, ..document }
     }
 
+    /// Returns the sections in the order of the file, or none if the file is invalid. As in `configparser`, each section
+    /// inherits the settings of `[DEFAULT]`.
+    pub(crate) fn valid_sections(&self) -> impl Iterator<Item = (&str, Section)> {
+        self.headers.iter().filter(|_| self.invalid_line.is_none()).map(|header| {
+            let layers = ["DEFAULT", header].into_iter().filter_map(|header| self.sections.get(header));
+            (header.as_str(), layers.flat_map(Section::clone).collect())
+        })
+    }
+
     /// Returns `None` if the line is invalid.
     fn add(&mut self, line: &str, position: &mut Position) -> Option<()> {
         let content = line.trim_matches(BLANKS);
@@ -80,6 +91,7 @@ impl Document {
             let header = rest.split(COMMENT).next()?.trim_end_matches(BLANKS).strip_suffix(']')?;
             let header = header.split_whitespace().collect::<Vec<_>>().join(" ");
             self.sections.entry(header.clone()).or_default();
+            self.headers.push(header.clone());
             *position = Position { header: Some(header), name: None };
             return Some(());
         }
@@ -98,6 +110,13 @@ impl Document {
         *value = format!("{value}\n{content}");
         Some(())
     }
+}
+
+/// Returns the text of a section.
+pub(crate) fn render(header: &str, section: &Section) -> String {
+    let mut lines = vec![format!("[{header}]")];
+    lines.extend(section.iter().map(|(name, value)| format!("{name}={}", value.replace('\n', "\n  "))));
+    lines.join("\n") + "\n"
 }
 
 /// For the SDK, a comment after a value begins only after a space.

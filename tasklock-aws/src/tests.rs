@@ -6,7 +6,7 @@ use super::{
 };
 
 fn files(config: &[u8], credentials: &[u8]) -> Files {
-    Files::new(File::new("config".into(), config), File::new("credentials".into(), credentials), "work")
+    Files::new(File::new("config".into(), config), File::new("credentials".into(), credentials), Some("work"))
 }
 
 fn latin1(text: &str) -> Vec<u8> {
@@ -39,7 +39,7 @@ fn each_encoding_gives_the_same_settings() {
     {
         let files = files(&config, b"");
         assert_eq!(files.check(), Ok(()));
-        assert_eq!(files.texts().config.trim(), role.replace(" = ", "=").trim());
+        assert_eq!(files.text(), role.replace(" = ", "="));
     }
 }
 
@@ -48,7 +48,16 @@ fn each_encoding_gives_the_same_settings() {
 fn spaces_and_comments_are_no_part_of_a_value() {
     let files = files(b"", "[work]\naws_access_key_id =\u{a0}id\n  # comment\n".as_bytes());
     assert_eq!(files.check(), Ok(()));
-    assert_eq!(files.texts().credentials.trim(), "[work]\naws_access_key_id=id");
+    assert_eq!(files.text(), "[profile work]\naws_access_key_id=id\n");
+}
+
+#[test]
+fn a_secret_loses_its_quotes_only_with_its_access_key() {
+    for (key, secret) in [("\"id\"", "hunter2"), ("'id'", "hunter2"), ("id", "\"hunter2\"")] {
+        let keys = format!("[work]\naws_access_key_id = {key}\naws_secret_access_key = \"hunter2\"");
+        let expected = format!("[profile work]\naws_access_key_id=id\naws_secret_access_key={secret}\n");
+        assert_eq!(files(b"", keys.as_bytes()).text(), expected);
+    }
 }
 
 #[test]

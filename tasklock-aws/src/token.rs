@@ -20,9 +20,18 @@ pub enum TokenSource {
 }
 
 impl TokenSource {
-    pub(crate) fn of_environment() -> Option<Self> {
-        let web_identity = env::var_os("AWS_WEB_IDENTITY_TOKEN_FILE").map(|file| TokenSource::WebIdentity(file.into()));
-        web_identity.or_else(TokenSource::of_container)
+    /// Returns the source of the token that the SDK reads for the roles of the environment. Fails for a web identity without
+    /// a role, because the SDK would continue with the role of the container or instance.
+    pub fn of_environment() -> Result<Option<Self>, String> {
+        let role = env::var_os("AWS_ROLE_ARN");
+        let lacks_role = role.as_ref().is_none_or(|role| role.is_empty());
+        match env::var_os("AWS_WEB_IDENTITY_TOKEN_FILE") {
+            Some(file) if lacks_role && !file.is_empty() => {
+                Err("AWS_WEB_IDENTITY_TOKEN_FILE is set without AWS_ROLE_ARN: set both, or neither".to_owned())
+            }
+            Some(file) if role.is_some() => Ok(Some(TokenSource::WebIdentity(file.into()))),
+            _ => Ok(TokenSource::of_container()),
+        }
     }
 
     /// Returns the source of the container's token, if one is set. The SDK reads this token even outside a container.

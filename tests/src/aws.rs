@@ -1,30 +1,35 @@
 //! How clients log in at AWS: the scenarios that S3 and DynamoDB share.
 //!
-//! The CLI gets a home folder of its own and no variable of this machine. One mock on a loopback port plays STS and the endpoint of a
-//! container. A proxy before the store records the access key of each request, which shows the client's identity.
+//! The CLI gets a home folder of its own and no variable of this machine. One mock on a loopback port plays each issuer of
+//! keys. A proxy before the store records the access key of each request, which shows the client's identity.
 
 #![allow(clippy::missing_panics_doc)]
 
+mod mock;
+pub mod shapes;
+
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::BTreeSet,
     fs,
     future::ready,
     process::Stdio,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex, atomic::Ordering},
+    time::{Duration, Instant},
 };
 
 use tokio::{
-    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
-    net::{TcpListener, TcpStream},
+    io::{AsyncBufReadExt as _, BufReader},
+    net::TcpListener,
     process::Command,
     task::JoinSet,
+    time::sleep,
 };
 
+use self::mock::{FIRST_LIFETIME, Mock, RENEWED, signing_key};
 use crate::{
-    Shell, name, saved,
+    Shell, name,
+    processes::Worker,
+    saved,
     servers::{Fate, Proxy, Remote, Side, built},
     soon, status, text,
 };
@@ -46,18 +51,6 @@ pub struct Machine {
     _running: (Proxy, JoinSet<()>),
 }
 
-/// STS and the endpoint of a container.
-#[derive(Debug)]
-struct Mock {
-    /// The keys that the store accepts.
-    key: String,
-    secret: String,
-    /// The next replies of STS or of the path `/guarded`, before they work again. The status 0 closes the connection instead.
-    faults: Mutex<VecDeque<(u16, String)>>,
-    /// The path `/once` issues keys that need a refresh at once, and fails from then on.
-    has_issued: AtomicBool,
-}
-
 /// The result of `tasklock run`.
 #[derive(Debug)]
 pub struct Run {
@@ -73,8 +66,13 @@ impl Machine {
     /// `address` returns the address of the store at a port, without keys.
     pub async fn new(server: &impl Remote, address: impl Fn(u16) -> String) -> Self {
         let variable = |name| server.environment().into_iter().find(|(known, _)| *known == name).expect("a key").1;
-        let (key, secret) = (variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY"));
-        let mock = Arc::new(Mock { key, secret, faults: Mutex::default(), has_issued: AtomicBool::new(false) });
+        Machine::before(server.port(), address, (variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY")))
+            .await
+    }
+
+    /// As [`new`](Self::new), for a server at this port, which accepts these keys.
+    async fn before(port: u16, address: impl Fn(u16) -> String, (key, secret): (String, String)) -> Self {
+        let mock = Arc::new(Mock::new(key, secret));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let mock_url = format!("http://{}", listener.local_addr().expect("an address"));
         let mut serving = JoinSet::new();
@@ -83,12 +81,10 @@ impl Machine {
         let used_keys = Arc::<Mutex<BTreeSet<String>>>::default();
         let recorded = used_keys.clone();
         let record_key = move |packet: &[u8]| {
-            let sent = text(packet);
-            let key = sent.split_once("Credential=").and_then(|(_, rest)| rest.split_once('/'));
-            recorded.lock().unwrap().extend(key.map(|(key, _)| key.to_owned()));
+            recorded.lock().unwrap().extend(signing_key(&text(packet)).map(str::to_owned));
             ready(Fate::Pass)
         };
-        let proxy = Proxy::deciding(server.port(), Side::Client, record_key).await;
+        let proxy = Proxy::deciding(port, Side::Client, record_key).await;
         let shell = Shell::new(address(proxy.port()));
         fs::create_dir(shell.folder.file(".aws")).expect("a folder");
         Machine { shell, mock, mock_url, used_keys, _running: (proxy, serving) }
@@ -118,17 +114,29 @@ impl Machine {
 
     /// As [`run`](Self::run), with this program under the lock.
     pub async fn run_program(&self, variables: &str, program: &[&str]) -> Run {
-        let output =
-            soon("the command ends", self.command(variables, program).output()).await.expect("the command starts");
-        let keys = std::mem::take(&mut *self.used_keys.lock().unwrap());
-        let run = Run { status: status(&output), messages: text(&output.stderr), keys: keys.into_iter().collect() };
+        self.finish(self.command(variables, program)).await
+    }
+
+    async fn finish(&self, mut command: Command) -> Run {
+        let output = soon("the command ends", command.output()).await.expect("the command starts");
+        let run = Run { status: status(&output), messages: text(&output.stderr), keys: self.take_used_keys() };
         assert!(!run.messages.contains("hunter2"), "{run:?}");
         run
     }
 
+    fn take_used_keys(&self) -> Vec<String> {
+        std::mem::take(&mut *self.used_keys.lock().unwrap()).into_iter().collect()
+    }
+
     fn command(&self, variables: &str, program: &[&str]) -> Command {
-        let mut command = self.shell.program(built("tasklock"));
-        command.args(["run", &name("job"), "--wait", "30", "--"]).args(program).env_clear();
+        let mut command = self.program("tasklock", variables);
+        command.args(["run", &name("job"), "--wait", "30", "--"]).args(program);
+        command
+    }
+
+    fn program(&self, name: &str, variables: &str) -> Command {
+        let mut command = self.shell.program(built(name));
+        command.env_clear();
         command.env("TASKLOCK_URL", &self.shell.url).env("HOME", self.shell.folder.path());
         command.env("AWS_EC2_METADATA_DISABLED", "true").env("AWS_ENDPOINT_URL_STS", &self.mock_url);
         let variables = variables.replace("MOCK", &self.mock_url);
@@ -150,7 +158,7 @@ impl Machine {
         assert!(run.status != 0 && run.keys.is_empty() && has_words, "{variables}: {run:?}");
     }
 
-    /// Lets STS, or the path `/guarded`, answer its next requests with this error. An empty code gives the page of a proxy.
+    /// Lets STS, or the service of a container, answer its next requests with this error. An empty code gives the page of a proxy.
     pub fn fail_sts(&self, requests: usize, status: u16, code: &str) {
         let body = match code {
             "" => "<html>Oops</html>".to_owned(),
@@ -160,54 +168,32 @@ impl Machine {
         };
         *self.mock.faults.lock().unwrap() = vec![(status, body); requests].into();
     }
-}
 
-impl Mock {
-    async fn serve(self: Arc<Self>, listener: TcpListener) {
-        while let Ok((client, _)) = listener.accept().await {
-            let mut client = BufReader::new(client);
-            let Some(request) = read_request(&mut client).await else { continue };
-            let (status, body) = self.answer(&request);
-            if status == 0 {
-                continue;
-            }
-            let head = format!("HTTP/1.1 {status} Mock\r\nconnection: close\r\ncontent-length: {}", body.len());
-            let _ = client.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await;
-        }
-    }
-
-    fn answer(&self, request: &str) -> (u16, String) {
-        const EXPIRY: &str = "2200-01-01T00:00:00Z";
-        let Mock { key, secret, .. } = self;
-        let json = |key: &str| {
-            format!(r#"{{"AccessKeyId":"{key}","SecretAccessKey":"{secret}","Token":"","Expiration":"{EXPIRY}"}}"#)
-        };
-        let words: Vec<_> = request.split([' ', '&', '=', '?', '\r', '\n']).collect();
-        let action = match (words[1], words.contains(&TOKEN)) {
-            ("/container", _) => return (200, json(CONTAINER_KEY)),
-            ("/once", _) if self.has_issued.swap(true, Ordering::Relaxed) => return (503, String::new()),
-            ("/once", _) => return (200, json(key).replace(EXPIRY, "2020-01-01T00:00:00Z")),
-            ("/guarded", true) => return self.faults.lock().unwrap().pop_front().unwrap_or_else(|| (200, json(key))),
-            (_, true) => "AssumeRoleWithWebIdentity",
-            _ if words.contains(&"AssumeRole") => "AssumeRole",
-            _ => return (403, String::new()),
-        };
-        if let Some(fault) = self.faults.lock().unwrap().pop_front() {
-            return fault;
-        }
-        let keys = format!("<AccessKeyId>{key}</AccessKeyId><SecretAccessKey>{secret}</SecretAccessKey>");
-        let keys =
-            format!("<Credentials>{keys}<SessionToken></SessionToken><Expiration>{EXPIRY}</Expiration></Credentials>");
-        (200, format!("<{action}Response><{action}Result>{keys}</{action}Result></{action}Response>"))
+    /// Lets the first keys of each identity expire soon.
+    fn shorten_first_keys(&self) {
+        self.mock.shortens_first_keys.store(true, Ordering::Relaxed);
     }
 }
 
-async fn read_request(client: &mut BufReader<TcpStream>) -> Option<String> {
-    let mut request = String::new();
-    while client.read_line(&mut request).await.ok()? > "\r\n".len() {}
-    let length = request.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-    client.take(length.unwrap_or(0)).read_to_string(&mut request).await.ok()?;
-    Some(request)
+/// The keys expire while the issuer fails, and 200 callers need new ones. The store must accept any keys.
+pub async fn locks_work_as_soon_as_the_issuer_does(machine: &Machine) {
+    machine.shorten_first_keys();
+    let mut worker =
+        Worker::ready(machine.program("worker", "AWS_CONTAINER_CREDENTIALS_FULL_URI=MOCK/container")).await;
+    machine.fail_sts(100_000, 503, "");
+    sleep(Duration::from_secs(FIRST_LIFETIME)).await;
+    machine.take_used_keys();
+
+    let start = Instant::now();
+    let failures = worker.ask(&format!("burst {} 200", name("job"))).await;
+    let requests = machine.mock.requests.load(Ordering::Relaxed);
+    assert_eq!((failures.as_str(), machine.take_used_keys()), ("200", vec![]), "a call has signed with expired keys");
+    let seconds = start.elapsed().as_secs_f64();
+    assert!(requests as f64 <= 30.0 + 15.0 * seconds, "{requests} requests to the issuer in {seconds} s");
+
+    machine.fail_sts(0, 503, "");
+    worker.number(&format!("try {}", name("job")), "taken").await;
+    assert_eq!(machine.take_used_keys(), [format!("{CONTAINER_KEY}{RENEWED}")]);
 }
 
 /// Without the config file, the profile has the keys of somebody else.

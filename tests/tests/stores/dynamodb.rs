@@ -9,6 +9,7 @@ mod long;
 mod many;
 mod processes;
 mod requests;
+mod shapes;
 mod stale;
 mod take_over;
 mod thawing;

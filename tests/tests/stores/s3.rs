@@ -8,6 +8,7 @@ mod jobs;
 mod keys;
 mod races;
 mod requests;
+mod shapes;
 mod versions;
 
 use tasklock_tests::{

@@ -3,10 +3,7 @@
 use std::time::SystemTime;
 
 use aws_config::{
-    Region,
-    meta::region::ProvideRegion as _,
-    profile::{ProfileFileCredentialsProvider, ProfileFileRegionProvider},
-    provider_config::ProviderConfig,
+    Region, meta::region::ProvideRegion as _, profile::ProfileFileRegionProvider, provider_config::ProviderConfig,
 };
 use object_store::aws::AwsCredential;
 use tasklock_aws::{Files, sdk};
@@ -15,28 +12,23 @@ use tasklock_core::backend::{BackendError, StepResult};
 use crate::error::{Failure, printable};
 
 pub(crate) async fn region(name: &str) -> StepResult<Option<String>> {
-    let files =
-        read_checked_files(name).map_err(|problem| BackendError::fatal(format!("no credentials for S3: {problem}")))?;
-    let provider =
-        ProfileFileRegionProvider::builder().profile_files(sdk::files(files.texts())).profile_name(name).build();
+    let files = read_checked_files(name).map_err(|problem| {
+        BackendError::fatal(format!("no credentials for S3 from the profile `{name}`: {problem}"))
+    })?;
+    let provider = ProfileFileRegionProvider::builder()
+        .profile_files(sdk::files(&files))
+        .profile_name(files.name_in_text())
+        .build();
     Ok(provider.region().await.map(|region| region.to_string()))
 }
 
 /// Returns the keys and their expiry. Reads the files anew, because other programs renew the keys in them.
 pub(super) async fn keys(name: &str, region: &str) -> Result<(AwsCredential, Option<SystemTime>), Failure> {
-    let permanent = |problem| Failure::Explained(BackendError::fatal(problem));
-    let files = read_checked_files(name).map_err(permanent)?;
-    if let Some(token) = files.token_of_profile() {
-        token.check().map_err(permanent)?;
-    }
+    let files = read_checked_files(name).map_err(|problem| Failure::Explained(BackendError::fatal(problem)))?;
     let http = sdk::observed(sdk::http_client(sdk::authorities()));
     let config =
         ProviderConfig::without_region().with_region(Some(Region::new(region.to_owned()))).with_http_client(http);
-    let provider =
-        ProfileFileCredentialsProvider::builder().configure(&config).profile_files(sdk::files(files.texts()));
-    let loaded = sdk::load(&provider.profile_name(name).build()).await;
-    let loaded = loaded.and_then(|keys| keys.ok_or_else(|| BackendError::fatal("no AWS file has credentials for it")));
-    let keys = loaded.map_err(|error| {
+    let keys = sdk::load_profile(&files, config).await.map_err(|error| {
         let kind = if error.is_retryable() { BackendError::transient } else { BackendError::fatal };
         Failure::Explained(kind(printable(&format!("`{name}`: {error}"))))
     })?;
@@ -46,6 +38,6 @@ pub(super) async fn keys(name: &str, region: &str) -> Result<(AwsCredential, Opt
 }
 
 fn read_checked_files(name: &str) -> Result<Files, String> {
-    let files = Files::read(name);
+    let files = Files::read(Some(name));
     files.check().map(|()| files)
 }

@@ -140,6 +140,41 @@ async fn a_token_file_that_the_sdk_cannot_use_is_named() {
     }
 }
 
+/// The profile would have supplied the region, but a missing region is not the cause.
+#[tokio::test]
+async fn a_misspelt_profile_is_named_before_its_region() {
+    let (emulator, _) = start().await;
+    let machine = Machine::new(&emulator, |port| emulator.url_at(port).replace(&format!("region={REGION}&"), "")).await;
+    machine.save(".aws/config", format!("[profile shop]\nregion = {REGION}\n"));
+    machine.fails("AWS_PROFILE=shpo", &["no AWS file defines the profile \"shpo\""]).await;
+}
+
+#[tokio::test]
+async fn an_empty_variable_names_no_profile() {
+    let (_emulator, machine) = start().await;
+    machine.save(".aws/credentials", machine.profile("default"));
+    assert_eq!(machine.logs_in(&format!("{CONTAINER} AWS_PROFILE=")).await, "");
+}
+
+#[tokio::test]
+async fn dual_stack_and_fips_meet_each_source_of_an_endpoint() {
+    let (_emulator, machine) = start().await;
+    machine.save(".aws/credentials", machine.profile("default"));
+    let (address, endpoint) = machine.url().split_once("&endpoint=").unwrap();
+    for (variable, config) in [
+        (format!("AWS_ENDPOINT_URL={endpoint}"), String::new()),
+        (format!("AWS_ENDPOINT_URL_DYNAMODB={endpoint}"), String::new()),
+        (String::new(), format!("[default]\nendpoint_url = {endpoint}")),
+        (String::new(), format!("[default]\nservices = own\n[services own]\ndynamodb =\n  endpoint_url = {endpoint}")),
+    ] {
+        machine.save(".aws/config", config);
+        // If the client missed the endpoint, the proxy would keep its request on this machine.
+        let variables = format!("TASKLOCK_URL={address} HTTPS_PROXY=MOCK {variable}");
+        machine.logs_in(&format!("{variables} AWS_USE_DUALSTACK_ENDPOINT=true")).await;
+        machine.fails(&format!("{variables} AWS_USE_FIPS_ENDPOINT=true"), &["AWS_USE_FIPS_ENDPOINT"]).await;
+    }
+}
+
 mod long {
     use super::*;
 
