@@ -13,7 +13,7 @@ const DRIVERS: [(&str, &[&str]); 8] = [
     ("postgres", &["tokio-postgres", "postgres-protocol"]),
     ("rabbitmq", &["lapin", "amq-protocol"]),
     ("redis", &["redis"]),
-    ("s3", &["object_store"]),
+    ("s3", &["aws-config", "object_store"]),
 ];
 
 pub(super) fn test_stores(filters: &[String]) -> Result<(), Failure> {
@@ -81,7 +81,10 @@ mod tests {
             for name in crates {
                 let entry = format!("name = \"{name}\"\nversion = \"");
                 let newest = ours.replace(&entry, &format!("{entry}9"));
-                assert_eq!(parts_to_test(&ours, &newest), [test::find(part).unwrap().name], "{name}");
+                // Both stores log in with this crate, and have the table of its settings among their tests.
+                let expected =
+                    if *name == "aws-config" { vec!["dynamodb", "s3"] } else { vec![test::find(part).unwrap().name] };
+                assert_eq!(parts_to_test(&ours, &newest), expected, "{name}");
             }
         }
     }
