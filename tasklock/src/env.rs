@@ -22,7 +22,7 @@ use crate::connect::{Caller, connect_with_defaults};
 /// |---|---|---|
 /// | `TASKLOCK_URL` | the address of the store: see [`connect`](crate::connect()) | none |
 /// | `REDIS_HOST`, `REDIS_PORT`, `REDIS_DB`, `REDIS_PASSWORD` | a Redis server, if `REDIS_HOST` is set and `TASKLOCK_URL` is not | none, 6379, 0, no password |
-/// | `REDIS_TLS`, `REDIS_SSL`, `REDIS_USE_SSL`, `REDIS_SCHEME` | `true` or `tls` in one of them: TLS to that server, with the feature `redis-tls` | plain text |
+/// | `REDIS_SCHEME`; `REDIS_TLS` or `REDIS_SSL`, with its words in any order, and optionally with `USE`, `ENABLE` or `ENABLED` | `true` or `tls` in one of them: TLS to that server, with the feature `redis-tls` | plain text |
 /// | `REDIS_USERNAME` | the user that `REDIS_PASSWORD` belongs to | the default user of Redis |
 /// | `DEFAULT_TIMEOUT_SEC` | longest wait for a lock: 0 (one attempt) to 2592000 seconds | no limit |
 /// | `DEFAULT_LOCK_DURATION_SEC` | time from the last renewal until a lease expires: 0.05 to 86400 seconds | 30 |
