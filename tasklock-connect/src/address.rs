@@ -27,6 +27,8 @@ pub struct Address {
     url: Url,
     /// The hosts after the first one, until the backend takes them.
     others: Vec<String>,
+    /// All parameters, including those that are taken or dropped.
+    given: Vec<Parameter>,
     /// The parameters that the backend has not taken yet.
     parameters: Vec<Parameter>,
     known: Vec<&'static str>,
@@ -160,7 +162,19 @@ impl Address {
             }
         }
         let others = parts.hosts.iter().skip(1).cloned().collect();
-        Ok(Address { parts, url, others, parameters, known: Vec::new(), shown, hint: None, refusal, is_keywords })
+        let given = parameters.clone();
+        Ok(Address {
+            parts,
+            url,
+            others,
+            given,
+            parameters,
+            known: Vec::new(),
+            shown,
+            hint: None,
+            refusal,
+            is_keywords,
+        })
     }
 
     /// Returns the scheme if it is built in. For a keyword string, returns the scheme of the store that accepts this
@@ -228,6 +242,13 @@ impl Address {
         self.parts.password().map(|password| percent_decode_str(password).collect())
     }
 
+    /// Returns whether the text of the address may contain a password or a token. A user without a password counts,
+    /// because Redis takes it for the password.
+    #[must_use]
+    pub fn may_contain_secret(&self) -> bool {
+        self.parts.userinfo.is_some() || self.shown.is_hidden() || self.given.iter().any(Parameter::is_secret)
+    }
+
     /// Takes all hosts. An address with `//` has at least one, whose name may be empty.
     pub fn take_hosts(&mut self) -> Result<Vec<Host>, InvalidUrl> {
         self.others.clear();
@@ -288,20 +309,24 @@ impl Address {
         })
     }
 
-    /// Rejects hosts and parameters that the backend has not taken.
+    /// Rejects hosts and parameters that the backend has not taken, and a parameter inside the value of another.
     pub fn finish(&self) -> Result<(), InvalidUrl> {
         if !self.others.is_empty() {
             return Err(self.wrong(format!("names several hosts, but `{}` supports only one", self.parts.scheme)));
         }
+        if let Some(Scheme { store, .. }) = self.scheme() {
+            for parameter in &self.given {
+                if let Some(other) = foreign::swallowed(store, parameter, &self.known) {
+                    let separator = if self.is_keywords { "spaces, and write an empty value as `''`" } else { "`&`" };
+                    return Err(self.wrong(parameter.has_swallowed(other, separator)));
+                }
+            }
+        }
         let Some(parameter) = self.parameters.first() else { return Ok(()) };
-        let tls_advice = if self.scheme().is_some_and(|scheme| scheme.tls) {
-            "remove it: the scheme turns on TLS, and `ca=`, `cert=` and `key=` name the certificates"
-        } else {
-            description(&self.parts.scheme).tls_advice
-        };
+        let advice = foreign::advice(&self.parts.scheme, &parameter.name);
         let escaping =
             if self.is_keywords { "put a value with spaces in single quotes" } else { "write `&` there as `%26`" };
-        Err(self.wrong(parameter.unknown(&self.known, tls_advice, escaping)))
+        Err(self.wrong(parameter.unknown(&self.known, advice.as_deref(), escaping)))
     }
 
     /// Returns the redacted address, for use in messages.

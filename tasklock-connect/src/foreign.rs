@@ -3,7 +3,11 @@
 //! People share one address between their application and tasklock. A parameter may be ignored only if it selects
 //! neither a server, a namespace, a login nor TLS.
 
-use super::{parameters::Parameter, stores::Store};
+use super::{
+    parameters::Parameter,
+    schemes::{Scheme, description},
+    stores::Store,
+};
 
 /// The stores of a row, by their Cargo features.
 type Features = &'static [&'static str];
@@ -12,6 +16,7 @@ const POSTGRES: Features = &["postgres"];
 const MYSQL: Features = &["mysql"];
 const SQL: Features = &["postgres", "mysql"];
 const REDIS: Features = &["redis"];
+const RABBITMQ: Features = &["rabbitmq"];
 
 /// The stores, the client, and its parameters. The manual's page "Settings" shows this table.
 const IGNORED: &[(Features, &str, &str)] = &[
@@ -68,6 +73,18 @@ const IGNORED: &[(Features, &str, &str)] = &[
 /// The clients whose parameters may have `=` in their value, because such addresses are in use.
 const WITH_ANY_VALUE: [&str; 2] = ["redis-py", "ioredis"];
 
+/// The parameters of a store's own clients that its backend takes, but whose value it does not check or use.
+const UNUSED: &[(Features, &str)] = &[
+    (POSTGRES, "client_encoding gssdelegation gsslib krbsrvname max_protocol_version sslcompression sslkeylogfile"),
+    (RABBITMQ, "depth fail_if_no_peer_cert"),
+];
+
+/// Parts of the names that other clients have for TLS and its verification.
+const OF_TLS: &str = "ssl tls cert verif encrypt secur cipher trust peer unauthorized identity servername checkhost \
+                      cafile capath cabundle rootca keyfile keystore clientkey privatekey";
+/// Parts of the names that other clients have for the login.
+const OF_LOGIN: &str = "user login auth token secret credential pass pwd uid";
+
 /// The parameters that select a schema of PostgreSQL. Only the default one, `public`, is ignored.
 const SCHEMAS: &str = "schema currentSchema search_path schema_search_path";
 
@@ -90,6 +107,8 @@ const REJECTED: &[(Features, &str, &str)] = &[
     ),
     (MYSQL, "sslaccept", "write `ssl-mode=VERIFY_IDENTITY` for `strict`, and otherwise `ssl-mode=REQUIRED`"),
     (MYSQL, "verifyServerCertificate", "write `ssl-mode=VERIFY_CA` for `true`, and otherwise `ssl-mode=REQUIRED`"),
+    (MYSQL, "verify_identity ssl_verify_identity ssl_check_hostname", "write `ssl-mode=VERIFY_IDENTITY`"),
+    (MYSQL, "verify_ca ssl_verify_cert", "write `ssl-mode=VERIFY_CA` and `ssl-ca=`"),
     (MYSQL, "allowCleartextPasswords", "write `ssl-mode=VERIFY_IDENTITY`, which allows them"),
     (MYSQL, "sslcert", "write `ssl-ca=` for the server's CA, or `ssl-cert=` for this client's certificate"),
     (MYSQL, "unix_socket socketPath", "write `socket=`"),
@@ -104,8 +123,8 @@ const REJECTED: &[(Features, &str, &str)] = &[
     (REDIS, "namespace keyPrefix key_prefix", "write `prefix=`"),
     (REDIS, "master_name redis_sentinel sentinel", "write `redis-sentinel://s1,s2,s3?service=mymaster`"),
     (REDIS, "addr redis_cluster", "list the hosts before the path, as in `redis-cluster://n1,n2,n3`"),
-    (REDIS, "sentinel_username", "write `sentinel_user=`"),
-    (REDIS, "sentinel_password", "write `sentinel_pass=`"),
+    (REDIS, "sentinel_username sentinelUsername sentinelUser", "write `sentinel_user=`"),
+    (REDIS, "sentinel_password sentinelPassword", "write `sentinel_pass=`"),
 ];
 
 /// Returns whether the store ignores this parameter.
@@ -127,7 +146,7 @@ pub(super) fn may_drop(store: Store, parameter: &Parameter) -> Result<bool, Stri
              `prefix={schema}`"
         ));
     }
-    if let Some((.., advice)) = REJECTED.iter().find(|(features, names, _)| applies(features, names, store, name)) {
+    if let Some(advice) = replacement_of(store, name) {
         return Err(format!("unknown parameter `{name}`, {advice}"));
     }
     match client_of(store, name) {
@@ -137,6 +156,56 @@ pub(super) fn may_drop(store: Store, parameter: &Parameter) -> Result<bool, Stri
         }
         client => Ok(client.is_some()),
     }
+}
+
+/// Returns the parameter that this value has swallowed, like `prefix` in `family=0?prefix=staging`. A script gets that
+/// from `"$URL?prefix=staging"`, if the URL already has a parameter. `known` has the parameters of this address's backend.
+pub(super) fn swallowed<'a>(store: Store, parameter: &'a Parameter, known: &[&str]) -> Option<&'a str> {
+    let Parameter { name, value, .. } = parameter;
+    // Any text is a valid password or prefix, and takes effect as it is.
+    if name == "prefix" || parameter.is_secret() && name != "options" {
+        return None;
+    }
+    let is_unused = is_ignored(store, name) || UNUSED.iter().any(|(stores, names)| applies(stores, names, store, name));
+    value.match_indices('=').find_map(|(end, _)| {
+        let before = value[..end].trim_end_matches(|c: char| c.is_ascii_alphabetic() || "_-".contains(c));
+        let word = &value[before.len()..end];
+        // A backend's own `from_url` does not know `prefix`.
+        let is_ours = word == "prefix" || known.contains(&word);
+        let is_swallowed = if before.ends_with('?') {
+            is_ours || concerns_tls(word) || replacement_of(store, word).is_some()
+        } else {
+            is_ours && is_unused
+        };
+        is_swallowed.then_some(word)
+    })
+}
+
+/// Returns what to write for an unknown parameter that may concern TLS or the login. Its mere removal could cost the
+/// encryption, or select another user.
+pub(super) fn advice(scheme: &str, name: &str) -> Option<String> {
+    let store = description(scheme);
+    if !concerns_tls(name) {
+        return store.login_advice.filter(|_| has_part(name, OF_LOGIN)).map(str::to_owned);
+    }
+    let has_tls = Scheme::named(scheme).is_some_and(|scheme| scheme.tls);
+    let switch = if has_tls { "the scheme already turns on TLS" } else { store.tls_advice };
+    Some(store.certificate_advice.map_or_else(|| switch.to_owned(), |certificates| format!("{switch}; {certificates}")))
+}
+
+fn concerns_tls(name: &str) -> bool {
+    matches!(name, "ca" | "key" | "sni") || has_part(name, OF_TLS)
+}
+
+/// Returns whether the name contains one of these parts, in any spelling: `ca_file` and `caFile` contain `cafile`.
+fn has_part(name: &str, parts: &str) -> bool {
+    let name = name.to_ascii_lowercase().replace(['_', '-', '.'], "");
+    parts.split(' ').any(|part| name.contains(part))
+}
+
+/// Returns what to write instead of a rejected parameter.
+fn replacement_of(store: Store, name: &str) -> Option<&'static str> {
+    REJECTED.iter().find(|(features, names, _)| applies(features, names, store, name)).map(|(.., advice)| *advice)
 }
 
 /// Returns the client to which this ignored parameter belongs.

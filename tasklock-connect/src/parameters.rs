@@ -3,7 +3,8 @@
 use percent_encoding::percent_decode_str;
 
 /// Parameters that are a secret, or may contain one.
-const SECRET: [&str; 7] = ["password", "pass", "sentinel_pass", "sslpassword", "direct", "endpoint", "options"];
+const SECRET: [&str; 8] =
+    ["password", "pass", "sentinel_pass", "sslpassword", "oauth_client_secret", "direct", "endpoint", "options"];
 /// Parameters of TLS whose names are too short for a suggestion of a similar name.
 const OF_TLS: [&str; 7] = ["tls", "ssl", "use_tls", "use_ssl", "ca", "cert", "key"];
 
@@ -36,18 +37,30 @@ impl Parameter {
 
     /// Returns the error text for this parameter, when the backend accepts only the names in `known`. `escaping` says how
     /// to write a password that contains the separator of parameters.
-    pub(super) fn unknown(&self, known: &[&str], tls_advice: &str, escaping: &str) -> String {
+    pub(super) fn unknown(&self, known: &[&str], advice: Option<&str>, escaping: &str) -> String {
         let name = self.name.as_str();
-        let near = nearest(name, known.iter().copied());
-        // Never advise the mere removal of a parameter that may turn on TLS or its verification.
-        let concerns_tls = ["ssl", "tls", "cert"].iter().any(|part| name.to_ascii_lowercase().contains(part));
-        match name {
-            _ if OF_TLS.contains(&name) => format!("unknown parameter `{name}`, {tls_advice}"),
-            _ if !near.is_empty() => format!("unknown parameter `{name}`{near}"),
-            _ if self.is_suspect => format!("unknown parameter, which may be part of a password: {escaping}"),
-            _ if concerns_tls => format!("unknown parameter `{name}`, {tls_advice}"),
-            _ => format!("unknown parameter `{name}`: remove it"),
+        let is_recognized = OF_TLS.contains(&name) || nearest_word(name, known.iter().copied()).is_some();
+        if self.is_suspect && !is_recognized {
+            let otherwise = advice.map(|advice| format!("; otherwise, {advice}")).unwrap_or_default();
+            return format!("unknown parameter, which may be part of a password: {escaping}{otherwise}");
         }
+        unknown(name, known, advice)
+    }
+
+    /// Returns the error text for a value that has swallowed the parameter `other`.
+    pub(super) fn has_swallowed(&self, other: &str, separator: &str) -> String {
+        let other = if self.is_suspect || self.is_secret() && other != "prefix" { "…" } else { other };
+        format!("the value of `{}` contains `{other}=`: separate parameters with {separator}", self.named())
+    }
+}
+
+/// Returns the error text for a parameter that is not in `known`. `advice` says what to write instead.
+pub(super) fn unknown(name: &str, known: &[&str], advice: Option<&str>) -> String {
+    let near = if OF_TLS.contains(&name) { String::new() } else { nearest(name, known.iter().copied()) };
+    match advice {
+        _ if !near.is_empty() => format!("unknown parameter `{name}`{near}"),
+        Some(advice) => format!("unknown parameter `{name}`, {advice}"),
+        None => format!("unknown parameter `{name}`: remove it"),
     }
 }
 

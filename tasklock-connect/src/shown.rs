@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use super::parameters::nearest;
+use super::{foreign, parameters, stores::Store};
 use tasklock_core::{__private::HIDDEN_ADDRESS, errors::InvalidUrl};
 
 /// The parts of an address that are safe to log: scheme, hosts, ports and database. If any of them might contain a
@@ -65,9 +65,9 @@ impl Shown {
 
     /// Makes the error for a parameter that is not in `known`.
     #[must_use]
-    pub fn unknown_parameter(&self, name: &str, known: &[&str]) -> InvalidUrl {
-        let near = nearest(name, known.iter().copied());
-        self.wrong(format!("unknown parameter `{name}`{}", if near.is_empty() { ": remove it" } else { &near }))
+    pub fn unknown_parameter(&self, store: Store, name: &str, known: &[&str]) -> InvalidUrl {
+        let advice = store.description().schemes.first().and_then(|scheme| foreign::advice(scheme, name));
+        self.wrong(parameters::unknown(name, known, advice.as_deref()))
     }
 
     /// Returns the text.

@@ -17,6 +17,10 @@ pub struct Description {
     pub(super) example: &'static str,
     /// The advice in the error for an unsupported TLS parameter, such as `ssl=true`.
     pub(super) tls_advice: &'static str,
+    /// The second part of that advice, which names the parameters for certificates.
+    pub(super) certificate_advice: Option<&'static str>,
+    /// The advice in the error for an unsupported parameter of the login, such as `token=`.
+    pub(super) login_advice: Option<&'static str>,
     /// Whether an address begins with `scheme://host`.
     pub(super) has_host: bool,
     /// Whether custom backends are barred from registering these schemes. A newly added store does not reserve its
@@ -43,6 +47,9 @@ pub struct Description {
     pub keeps_every_key: bool,
 }
 
+const CERTIFICATES: &str = "write `ca=` for a private CA, `cert=` and `key=` for a client certificate, or `#insecure` to skip \
+                            the check of the server";
+
 /// Default values for the fields that a row does not set.
 pub(super) const USUAL: Description = Description {
     schemes: &[],
@@ -51,6 +58,8 @@ pub(super) const USUAL: Description = Description {
     ports: &[],
     example: "//localhost",
     tls_advice: "for TLS write `rediss://`",
+    certificate_advice: None,
+    login_advice: None,
     has_host: true,
     is_reserved: false,
     has_keywords: false,
@@ -65,6 +74,8 @@ pub(super) const USUAL: Description = Description {
 };
 const LOCAL: Description = Description { example: "", has_host: false, is_reserved: true, feature: "local", ..USUAL };
 const REDIS: Description = Description {
+    certificate_advice: Some(CERTIFICATES),
+    login_advice: Some("for the login write `redis://user:password@host`, or `username=` and `password=`"),
     is_reserved: true,
     numbers_databases: true,
     feature: "redis",
@@ -135,6 +146,11 @@ stores! {
         mistaken_schemes: &["rabbitmq"],
         ports: &[(5671, "amqps"), (5672, "amqp")],
         tls_advice: "for TLS write `amqps://`",
+        certificate_advice: Some(
+            "write `ca=` for a private CA, `cert=` and `key=` for a client certificate, or `verify=verify_none` to skip \
+             the check of the server",
+        ),
+        login_advice: Some("for the login write `amqp://user:password@host`, or `auth_mechanism=`"),
         is_reserved: true,
         feature: "rabbitmq",
         ..USUAL
@@ -144,6 +160,8 @@ stores! {
         ports: &[(5432, "postgres"), (6432, "postgres")],
         example: "//localhost/database",
         tls_advice: "for TLS write `sslmode=require` or `sslmode=verify-full`",
+        certificate_advice: Some("write `sslrootcert=` for a private CA, and `sslcert=` and `sslkey=` for a client certificate"),
+        login_advice: Some("for the login write `user=` and `password=`"),
         is_reserved: true,
         has_keywords: true,
         has_lax_password: true,
@@ -157,6 +175,7 @@ stores! {
         mistaken_schemes: &["k8s"],
         example: "//namespace",
         tls_advice: "TLS is configured in the kubeconfig",
+        login_advice: Some("the login comes from the kubeconfig: choose it with `context=`"),
         feature: "kubernetes",
         ..USUAL
     }
@@ -173,6 +192,8 @@ stores! {
         ports: &[(3306, "mysql")],
         example: "//localhost/database",
         tls_advice: "for TLS write `ssl-mode=REQUIRED` or `ssl-mode=VERIFY_IDENTITY`",
+        certificate_advice: Some("write `ssl-ca=` for a private CA, and `ssl-cert=` and `ssl-key=` for a client certificate"),
+        login_advice: Some("for the login write `mysql://user:password@host:3306/database`"),
         feature: "mysql",
         ..USUAL
     }
@@ -182,6 +203,8 @@ stores! {
         ports: &[(2379, "etcd")],
         example: "//a,b,c",
         tls_advice: "for TLS write `etcds://`",
+        certificate_advice: Some(CERTIFICATES),
+        login_advice: Some("for the login write `etcd://user:password@host`"),
         feature: "etcd",
         ..USUAL
     }

@@ -102,7 +102,7 @@ fn a_parameter_that_may_select_a_server_a_namespace_a_login_or_tls_is_never_igno
         ("postgres://db/shop?currentSchema=public,staging", "`prefix=NAME`"),
         ("postgres://db/shop?password=a&schema=hunter2", "`prefix=NAME`"),
         ("postgres://db/shop?sslaccept=strict", "`sslmode=verify-full` for `strict`, and otherwise `sslmode=require`"),
-        ("postgres://db/shop?sslfactory=a", "`sslmode=verify-full`"),
+        ("postgres://db/shop?sslfactory=a", "`sslcert=` and `sslkey=` for a client certificate"),
         ("server=db dbname=shop", "write `host=`"),
         ("postgres://db/shop?colour=red", "unknown parameter `colour`: remove it"),
         ("host=db password=hunter2 TimeZone=UTC", "`TimeZone`, remove it, because locks need no time zone"),
@@ -118,10 +118,80 @@ fn a_parameter_that_may_select_a_server_a_namespace_a_login_or_tls_is_never_igno
         ("mysql://db/shop?charset=utf8;ssl-mode=REQUIRED", "separate parameters with `&`"),
         ("redis://cache?dial_timeout=3?db=2", "separate parameters with `&`"),
         ("redis://cache?client_name=team=shop", "valid"),
-        ("rediss://cache?ssl=true", "the scheme turns on TLS, and `ca=`, `cert=` and `key=` name the certificates"),
     ] {
         let error = refusal(text);
         assert!(error.ends_with(says) && !error.contains("hunter2"), "{text}: {error}");
+    }
+}
+
+#[test]
+fn the_advice_for_tls_or_a_login_names_our_parameter() {
+    for (start, names, says) in [
+        ("mysql://db/shop", "verify_identity ssl_verify_identity", "write `ssl-mode=VERIFY_IDENTITY`"),
+        ("mysql://db/shop", "verify_ca", "write `ssl-mode=VERIFY_CA` and `ssl-ca=`"),
+        ("mysql://db/shop", "secure rejectUnauthorized trustStore ca cafile cipher", "`ssl-ca=` for a private CA"),
+        ("mysql://db/shop", "uid pwd userName authToken", "`mysql://user:password@host"),
+        ("postgres://db/shop", "encrypt Encrypt verify secure ca_file", "`sslmode=verify-full`"),
+        ("postgres://db/shop", "login User token", "`user=` and `password=`"),
+        ("redis://cache", "verifyPeer insecure encrypted", "for TLS write `rediss://`"),
+        ("rediss://cache", "verifyPeer verify_peer ssl servername sni", "already turns on TLS; write `ca=`"),
+        ("redis://cache", "user pass pwd passphrase login token", "`redis://user:password@host`"),
+        ("redis-sentinel://s1", "sentinelUsername", "`sentinel_user=`"),
+        ("redis-sentinel://s1", "sentinelPassword", "`sentinel_pass=`"),
+        ("amqps://mq", "verify_peer peer_name", "`verify=verify_none`"),
+        ("amqp://mq", "username login", "`amqp://user:password@host`"),
+        ("etcd://a", "insecure-skip-verify key-file trusted-ca-file", "for TLS write `etcds://`"),
+        ("etcd://a", "user password", "`etcd://user:password@host`"),
+        ("kubernetes://shop", "insecure token user", "kubeconfig"),
+    ] {
+        for name in names.split(' ') {
+            let error = refusal(&format!("{start}?{name}=hunter2"));
+            let is_right = error.contains(says) && !error.contains("remove it");
+            assert!(is_right && !error.contains("hunter2"), "{start}, {name}: {error}");
+        }
+    }
+    let error = refusal("postgres://db/shop?password=a&hunter2user=b");
+    assert!(!error.contains("hunter2"), "{error}");
+}
+
+#[test]
+fn no_value_swallows_one_of_our_parameters() {
+    const TAKEN: &str = "db timeout password application_name client_encoding options sslmode sslcert depth prefix";
+    let read = |text| {
+        Address::read(text, |address| {
+            address.drop_foreign_parameters(address.scheme().unwrap().store)?;
+            TAKEN.split(' ').for_each(|name| drop(address.take(name)));
+            Ok(())
+        })
+    };
+    for (text, says) in [
+        ("redis://cache?family=0?prefix=staging", "the value of `family` contains `prefix=`"),
+        ("redis://cache?family=0%3Fprefix%3Dstaging", "`prefix=`"),
+        ("redis://cache?socket_timeout=5;db=2", "`db=`"),
+        ("redis://cache?client_name=a=b,prefix=staging", "`prefix=`"),
+        ("redis://cache?client_name=prefix=staging", "`prefix=`"),
+        ("redis://cache?protocol=3?ssl=true", "`ssl=`"),
+        ("redis://cache?family=6?namespace=staging", "`namespace=`"),
+        ("redis://cache?password=a&family=0?db=hunter2", "the value of `…` contains `…=`"),
+        ("postgres://db/shop?application_name=web?prefix=staging", "`prefix=`"),
+        ("postgres://db/shop?sslcert=/a.pem?sslmode=require", "`sslmode=`"),
+        ("postgres://db/shop?options=-c%20search_path%3Dshop?prefix=staging", "`prefix=`"),
+        ("postgres://db/shop?client_encoding=utf8;prefix=staging", "`prefix=`"),
+        ("host=db client_encoding= prefix=staging", "with spaces"),
+        ("amqps://mq?depth=2?prefix=staging", "`prefix=`"),
+    ] {
+        let error = read(text).expect_err(text).to_string();
+        assert!(error.contains(says) && !error.contains("hunter2"), "{text}: {error}");
+    }
+    for text in [
+        "redis://cache?client_name=team=shop&prefix=staging",
+        "redis://cache?client_name=mydb=1,namespace=shop",
+        "redis://cache?family=0?socket_timeout=5",
+        "redis://cache?password=a?db=1",
+        "redis://cache?prefix=shop?prefix=staging",
+        "postgres://db/shop?application_name=app=web;db=shop&options=-c%20timeout%3D1",
+    ] {
+        read(text).expect(text);
     }
 }
 

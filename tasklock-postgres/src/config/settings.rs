@@ -162,7 +162,7 @@ impl PostgresConfig {
             }
             _ => {
                 let known = ALL_PARAMETERS.into_iter().find(|known| *known == name);
-                let name = known.ok_or_else(|| self.shown.unknown_parameter(name, &ALL_PARAMETERS))?;
+                let name = known.ok_or_else(|| self.shown.unknown_parameter(Store::Postgres, name, &ALL_PARAMETERS))?;
                 libpq::check(name, value, name).map_err(|why| self.shown.wrong(why))?;
                 self.given.insert(name, value.to_owned());
             }

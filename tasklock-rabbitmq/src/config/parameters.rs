@@ -3,7 +3,7 @@
 use std::{str::FromStr, time::Duration};
 
 use lapin::uri::SASLMechanism;
-use tasklock_connect::{Tls, Verify};
+use tasklock_connect::{Store, Tls, Verify};
 use tasklock_core::{LockError, errors::InvalidUrl};
 
 use super::{PARAMETERS, RabbitConfig, ServerName, check_range};
@@ -80,7 +80,7 @@ impl RabbitConfig {
             // Accepted, but ignored. Addresses for RabbitMQ's own client often have these parameters, and ignoring them
             // does not weaken tasklock's checks.
             "fail_if_no_peer_cert" | "depth" => _ = self.tls(name)?,
-            _ => return Err(shown.unknown_parameter(name, &PARAMETERS).into()),
+            _ => return Err(shown.unknown_parameter(Store::RabbitMq, name, &PARAMETERS).into()),
         }
         Ok(self)
     }

@@ -136,7 +136,7 @@ impl QuorumConfig {
     pub fn parameter(mut self, name: &str, value: &str) -> Result<Self, LockError> {
         let known = self.parameters();
         if !known.contains(&name) && !parameters::is_foreign(name) {
-            return Err(self.shown.unknown_parameter(name, known).into());
+            return Err(self.shown.unknown_parameter(Store::RedisQuorum, name, known).into());
         }
         let shown = self.shown.clone();
         match name {
