@@ -80,10 +80,11 @@ use tokio::select;
 use crate::{
     args::{Cli, Run, Task},
     exit::Failure,
-    supervisor::{BlockedSignals, Link, Signals, Supervisor, first_process},
+    supervisor::{BlockedSignals, Link, Signals, Supervisor, first_process, process_list},
 };
 
 fn main() -> ExitCode {
+    process_list::hide_secrets();
     let status = supervisor::run_internal_role()
         .unwrap_or_else(|| run(BlockedSignals::from_now()).unwrap_or_else(Failure::report));
     messages::flush();
@@ -101,7 +102,7 @@ async fn parse_and_run(blocked: BlockedSignals) -> Result<u8, Failure> {
     if process::id() == 1 {
         return Ok(first_process::serve(Signals::listen(blocked)?).await?);
     }
-    let cli = match Cli::try_parse() {
+    let cli = match Cli::try_parse_from(process_list::arguments()) {
         Ok(cli) => cli,
         Err(error) => {
             drop(blocked);

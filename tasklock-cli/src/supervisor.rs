@@ -14,6 +14,7 @@
 //! | `spare` | starts a daemon that the watcher leaves alone |
 //! | `terminal` | whether the keyboard reaches a command, and the settings that a killed one leaves |
 //! | `role` | starts this program as one of these processes |
+//! | `process_list` | hides the secrets in the arguments of all these processes from `ps` |
 //! | `start_error` | explains why a program has not started |
 //! | `first_process` | reaps orphans in a container |
 //!
@@ -27,6 +28,7 @@ pub(crate) mod first_process;
 mod kills;
 mod limits;
 mod phase;
+pub(crate) mod process_list;
 mod processes;
 mod program;
 mod protocol;
@@ -39,7 +41,6 @@ mod watch;
 mod watcher;
 
 use std::{
-    env,
     future::pending,
     pin::pin,
     sync::Arc,
@@ -118,7 +119,7 @@ type Reply = oneshot::Sender<Result<Outcome, Failure>>;
 /// Runs the internal [`role`] that the first argument names, and returns the exit status. Returns `None` if the
 /// argument names no role, as when the user has started this process.
 pub(crate) fn run_internal_role() -> Option<u8> {
-    let arguments: Vec<_> = env::args_os().skip(1).collect();
+    let arguments: Vec<_> = process_list::arguments().skip(1).collect();
     let (name, arguments) = arguments.split_first()?;
     let watch = || runtime::Builder::new_current_thread().enable_all().build()?.block_on(watch::watch());
     Some(match name.to_str()? {

@@ -1,7 +1,5 @@
 //! Explains mistakes on the command line.
 
-use std::env;
-
 use clap::{
     Command, CommandFactory as _,
     error::{ContextKind, ContextValue, Error, ErrorKind},
@@ -11,6 +9,7 @@ use tasklock::__private::connect::nearest_word;
 use crate::{
     args::{Cli, Guarded, Task},
     exit::{Failure, USAGE},
+    supervisor::process_list::arguments,
 };
 
 /// Prints the parser's error or the help, and returns the exit status.
@@ -76,7 +75,7 @@ fn advise_on_option(word: &str, error: &mut Error) {
     };
     let owners = cli.get_subcommands().filter(|command| command.get_arguments().any(is_it));
     let owners: Vec<_> = owners.map(|command| format!("`{}`", command.get_name())).collect();
-    let typed = env::args_os().skip(1).find_map(|word| cli.find_subcommand(word));
+    let typed = arguments().skip(1).find_map(|word| cli.find_subcommand(word));
     let longs = typed.unwrap_or(&cli).get_arguments().filter_map(clap::Arg::get_long);
     let meant = name.strip_prefix('-').and_then(|long| nearest_word(long, longs));
     if !owners.is_empty() {
@@ -100,7 +99,7 @@ fn set_tip(error: &mut Error, tip: String) {
 /// password if the user has forgotten `--url`.
 fn print_without_addresses(error: &Error) {
     let message = error.to_string();
-    let words = env::args_os().map(|word| word.to_string_lossy().into_owned());
+    let words = arguments().map(|word| word.to_string_lossy().into_owned());
     let addresses = words.filter(|word| error.use_stderr() && (word.contains("://") || word.contains("password=")));
     let hidden = addresses.fold(message.clone(), |message, word| {
         let value = word.split_once('=').filter(|_| word.starts_with("--")).map_or(word.as_str(), |(_, value)| value);
@@ -117,7 +116,7 @@ fn print_without_addresses(error: &Error) {
 /// `once --every 1d -- nice backup`, the key is `nice`. All such crontab lines would be one job, and only one of them
 /// would run.
 fn forgotten_key(key: &str, guarded: &Guarded) -> Option<String> {
-    let after_dashes: Vec<_> = env::args_os().skip_while(|word| word != "--").skip(1).collect();
+    let after_dashes: Vec<_> = arguments().skip_while(|word| word != "--").skip(1).collect();
     let is_after_dashes = after_dashes.len() > guarded.command.len() && after_dashes[0] == key;
     // A key such as `-1` needs the dashes.
     (is_after_dashes && !key.starts_with('-')).then(|| {

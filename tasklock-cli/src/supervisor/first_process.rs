@@ -3,7 +3,7 @@
 //! This process only starts `tasklock` as its child, forwards signals and reaps orphans. If `tasklock` reaped the
 //! orphans itself, it could steal the exit status of a credential plugin that a driver has started.
 
-use std::{env, io, os::unix::process::CommandExt as _, process::Command};
+use std::{io, os::unix::process::CommandExt as _, process::Command};
 
 use nix::sys::{
     signal::kill,
@@ -14,14 +14,14 @@ use tokio::{
     signal::unix::{self, SignalKind},
 };
 
-use super::{role, signals::Signals};
+use super::{process_list::arguments, role, signals::Signals};
 use crate::supervisor::terminal::Terminal;
 
 /// Passes signals on, and reaps processes. Returns the exit status of `tasklock`.
 pub(crate) async fn serve(mut signals: Signals) -> io::Result<u8> {
     let mut ends = unix::signal(SignalKind::child())?;
     let mut command = Command::new(role::current_executable()?);
-    command.arg0(env::args_os().next().unwrap_or_default()).args(env::args_os().skip(1));
+    command.arg0(arguments().next().unwrap_or_default()).args(arguments().skip(1));
     if Terminal::open().is_none() {
         command.process_group(0); // a signal for the group must arrive only once
     }

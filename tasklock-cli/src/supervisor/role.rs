@@ -32,6 +32,9 @@ const SURVIVED: u8 = 1;
 pub(super) const WATCHER: &str = "lock-watcher";
 pub(super) const KEEPER: &str = "lock-spared";
 
+/// The variable with the arguments that the process list must not show. The user's programs do not inherit it.
+pub(super) const HIDDEN: &str = "TASKLOCK_HIDDEN_ARGUMENTS";
+
 /// Terminates this process by SIGINT, because after Ctrl-C a shell aborts its script only if its child died of the
 /// signal. This process has a handler for SIGINT, so it executes itself again to remove the handler.
 pub(super) fn end_by_interrupt() {
@@ -87,6 +90,6 @@ pub(super) fn execute(arguments: &[OsString]) -> u8 {
     if *watcher != *getppid().to_string() {
         return LOST;
     }
-    let error = Command::new(program).args(arguments).exec();
+    let error = Command::new(program).args(arguments).env_remove(HIDDEN).exec();
     cannot_run(program, &error, "-c 'CODE' instead of -- CMD")
 }

@@ -20,7 +20,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::{
     processes::MARKS,
-    role::{self, KEEPER},
+    role::{self, HIDDEN, KEEPER},
     start_error::cannot_run,
 };
 use crate::{exit::USAGE, messages, nesting::TOKENS};
@@ -48,7 +48,7 @@ pub(super) fn keep(command: &[OsString]) -> u8 {
     role::set_name(KEEPER);
     role::become_subreaper();
     _ = setsid();
-    let command = match Command::new(program).args(arguments).stdin(Stdio::null()).spawn() {
+    let command = match Command::new(program).args(arguments).env_remove(HIDDEN).stdin(Stdio::null()).spawn() {
         Ok(command) => Pid::from_child(&command),
         Err(error) => {
             let status = cannot_run(program, &error, "`tasklock spare sh -c 'CODE'`");

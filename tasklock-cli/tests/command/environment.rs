@@ -56,13 +56,52 @@ async fn a_variable_for_tls_encrypts_the_password() {
         (("REDIS_SSL", "1"), 0),
         (("REDIS_USE_SSL", "True"), 0),
         (("REDIS_SCHEME", "tls"), 0),
+        (("REDIS_TLS_ENABLED", "true"), 0),
+        (("REDIS_USE_TLS", "true"), 0),
+        (("ENABLE_REDIS_TLS", "true"), 0),
+        (("USE_SSL_REDIS", "on"), 0),
         (("REDIS_TLS", "perhaps"), 64),
+        (("REDIS_SSL_ENABLED", "perhaps"), 64),
     ] {
         let variables =
             [("REDIS_HOST", &*host), ("REDIS_PASSWORD", "hunter2"), ("SSL_CERT_FILE", ca.to_str().unwrap()), switch];
         let (status, said) = with(&Shell::of_files(), &variables, "ls").await;
         assert_eq!((passwords.load(Relaxed), status), (0, expected), "{switch:?}: {said}");
     }
+}
+
+#[tokio::test]
+async fn only_a_switch_decides_about_tls() {
+    let server = server_with(&["--requirepass", "hunter2"]);
+    let (relay, passwords) = Proxy::searching(server.port(), "hunter2").await;
+    let host = format!("127.0.0.1:{}", relay.port());
+    let list = async |further: &[(&str, &str)]| {
+        let variables = [&[("REDIS_HOST", &*host), ("REDIS_PASSWORD", "hunter2")], further].concat();
+        let (status, said) = with(&Shell::of_files(), &variables, "ls").await;
+        (status, said, passwords.swap(0, Relaxed))
+    };
+    for variables in [
+        &[("REDIS_SSL", "false"), ("REDIS_SSL_VERIFY", "true")][..],
+        &[("REDIS_SSL_VERIFY", "true")],
+        &[("REDIS_SSL_CERT_REQS", "required"), ("REDIS_TLS_PORT", "6380")],
+        &[("REDIS_TLS_ENABLED", "0"), ("REDIS_CACHE_TLS", "true")],
+    ] {
+        let (status, said, in_plain_text) = list(variables).await;
+        assert!(status == 0 && in_plain_text > 0 && !said.contains("TLS"), "{variables:?}: {said}");
+    }
+    let (status, said, in_plain_text) = list(&[("REDIS_CACHE_TLS", "true")]).await;
+    assert!(status == 0 && in_plain_text > 0 && said.contains("does not read REDIS_CACHE_TLS"), "{said}");
+}
+
+#[tokio::test]
+async fn a_switch_for_tls_never_falls_back_to_plain_text() {
+    let server = server_with(&["--requirepass", "hunter2"]);
+    let (relay, passwords) = Proxy::searching(server.port(), "hunter2").await;
+    let host = format!("127.0.0.1:{}", relay.port());
+    let variables =
+        [("REDIS_HOST", &*host), ("REDIS_PASSWORD", "hunter2"), ("REDIS_SSL", "0"), ("REDIS_TLS_ENABLED", "1")];
+    let (status, said) = with(&Shell::of_files(), &variables, "ls").await;
+    assert_eq!((status, passwords.load(Relaxed)), (69, 0), "{said}");
 }
 
 #[tokio::test]
@@ -147,6 +186,7 @@ async fn wrong_arguments_are_explained_without_a_password() {
         ("doctor redis://:hunter2@cache", "belongs after --url"),
         ("redis://:hunter2@cache ls", "belongs after --url"),
         ("run job --wait=redis://:hunter2@cache -- true", "belongs after --url"),
+        ("ls a -- --url=redis://:hunter2@cache", "belongs after --url"),
         ("run job --max-hold 15M -- true", "write `m` for minutes"),
     ] {
         let (status, said) = with(&shell, &[("TASKLOCK_URL", &shell.url)], words).await;

@@ -20,6 +20,7 @@ mod machine;
 mod other_users;
 mod outage;
 mod pipelines;
+mod process_list;
 mod revoke;
 #[cfg(feature = "postgres")]
 mod schema;
