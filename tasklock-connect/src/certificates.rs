@@ -10,7 +10,7 @@ use rustls::{
     RootCertStore,
     crypto::{CryptoProvider, ring::sign::any_supported_type},
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
-    sign::CertifiedKey,
+    sign::{CertifiedKey, SigningKey},
 };
 use x509_cert::{
     Certificate,
@@ -122,24 +122,26 @@ pub fn certificates_in(path: &Path) -> Result<Vec<CertificateDer<'static>>, Stri
     }
 }
 
-/// Loads the client's certificate and private key, and checks that they match. The public keys are compared here,
-/// because the check in `rustls` rejects X.509 version 1 certificates.
+/// Loads the client's certificate and private key, and checks that they match.
 fn identity(certificate: &Path, key: &Path) -> Result<CertifiedKey, String> {
     let chain = certificates_in(certificate)?;
     let private = private_key(key)?;
     let signer = any_supported_type(&private).map_err(|_| {
         format!("{} has an unsupported key: use RSA of 2048 bits or more, P-256, P-384 or Ed25519", named(key))
     })?;
+    certified_key(chain, signer).ok_or_else(|| {
+        format!("{} and {} do not match: the key belongs to a different certificate", named(certificate), named(key))
+    })
+}
+
+/// Joins a client's certificate and its private key, or returns `None` if they do not match. The public keys are
+/// compared here, because the check in `rustls` rejects X.509 version 1 certificates.
+#[must_use]
+pub fn certified_key(chain: Vec<CertificateDer<'static>>, signer: Arc<dyn SigningKey>) -> Option<CertifiedKey> {
     let parsed = chain.first().and_then(|first| Certificate::from_der(first).ok());
     let public = parsed.and_then(|parsed| parsed.tbs_certificate().subject_public_key_info().to_der().ok());
-    if public.zip(signer.public_key()).is_some_and(|(public, own)| public != own.as_ref()) {
-        return Err(format!(
-            "{} and {} do not match: the key belongs to a different certificate",
-            named(certificate),
-            named(key)
-        ));
-    }
-    Ok(CertifiedKey::new(chain, signer))
+    let matches = public.zip(signer.public_key()).is_none_or(|(public, own)| public == own.as_ref());
+    matches.then(|| CertifiedKey::new(chain, signer))
 }
 
 /// Reads a private key in PEM format or, like psql, in DER format.

@@ -5,6 +5,7 @@ mod cluster;
 mod files;
 mod login;
 mod throttle;
+mod transport;
 
 use std::{
     mem,

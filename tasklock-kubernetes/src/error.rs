@@ -154,7 +154,6 @@ pub(crate) fn kubeconfig(file: &str, error: &KubeconfigError) -> BackendError {
         KubeconfigError::LoadContext(name) => {
             format!("{file} has no context `{name}`: `kubectl config get-contexts` lists them")
         }
-        KubeconfigError::LoadClientKey(_) => format!("the client key of {file} cannot be read: check `client-key`"),
         error => format!("{file}: {error}"),
     })
 }
@@ -164,15 +163,9 @@ pub(crate) fn client(error: &kube::Error) -> BackendError {
     match error {
         kube::Error::Auth(error) => login(error),
         kube::Error::InferKubeconfig(error) => kubeconfig("the kubeconfig", error),
-        kube::Error::RustlsTls(kube::client::RustlsTlsError::InvalidIdentityPem(_)) => {
-            config_error("`client-certificate` or `client-key` of the kubeconfig is not in PEM format")
-        }
         kube::Error::RustlsTls(error) => {
             config_error(format!("check the certificates of the kubeconfig or the pod: {error}"))
         }
-        kube::Error::ProxyProtocolUnsupported { .. } => config_error(
-            "`proxy-url` of the kubeconfig, or HTTPS_PROXY, must begin with `http://`, `https://` or `socks5://`",
-        ),
         _ => config_error("the kubeconfig has invalid settings: check it with `kubectl auth whoami`"),
     }
 }

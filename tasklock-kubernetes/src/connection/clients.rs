@@ -13,10 +13,7 @@ use tasklock_core::{
 };
 use tokio::{runtime::Handle, sync::watch, task::spawn_blocking, time::timeout};
 
-use super::{
-    cluster::{self, Source},
-    login::log_in,
-};
+use super::{cluster::Source, login::log_in, transport};
 use crate::error::config_error;
 
 /// The least time between two logins, and between two new pools of connections.
@@ -85,7 +82,7 @@ impl Clients {
         *last = Some((Instant::now(), ended));
         let clients = self.clone();
         runtime.spawn_blocking(move || {
-            match cluster::client(Config::clone(&current.config)) {
+            match transport::client(Config::clone(&current.config)) {
                 Ok(client) => clients.use_connections(AuthenticatedClient { client, ..current }),
                 Err(error) => warn(format_args!("keeping the old connections: {error}")),
             }
@@ -105,7 +102,8 @@ impl Clients {
         if spare.as_ref().is_none_or(|(_, made)| made.elapsed() >= MIN_REFRESH_INTERVAL) {
             let current = lock(&self.current).clone()?;
             let made = blocking(move || {
-                cluster::client(Config::clone(&current.config)).map(|client| AuthenticatedClient { client, ..current })
+                transport::client(Config::clone(&current.config))
+                    .map(|client| AuthenticatedClient { client, ..current })
             });
             *spare = Some((made.await.ok()?.ok()?, Instant::now()));
         }
@@ -148,7 +146,7 @@ impl AuthenticatedClient {
     async fn new(mut config: Config, is_urgent: bool) -> StepResult<Self> {
         let renew_at = log_in(&mut config.auth_info, is_urgent).await?;
         blocking(move || {
-            Ok(AuthenticatedClient { client: cluster::client(config.clone())?, config: Arc::new(config), renew_at })
+            Ok(AuthenticatedClient { client: transport::client(config.clone())?, config: Arc::new(config), renew_at })
         })
         .await?
     }

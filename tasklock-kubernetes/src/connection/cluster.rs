@@ -1,4 +1,4 @@
-//! Finds the cluster and the credentials as `kubectl` does, and makes a client. All of this blocks.
+//! Finds the cluster and the credentials as `kubectl` does. All of this blocks.
 
 use std::{
     env,
@@ -8,15 +8,9 @@ use std::{
 };
 
 use http::Uri;
-use hyper_timeout::TimeoutConnector;
-use hyper_util::{
-    client::legacy::{self, connect::HttpConnector},
-    rt::{TokioExecutor, TokioTimer},
-};
-use kube::{Client, Config, client::ConfigExt as _, config::Kubeconfig};
-use tasklock_connect::{PASSWORD_LIMIT, TCP_HEAD_START, crypto_provider, read_text};
+use kube::{Config, config::Kubeconfig};
+use tasklock_connect::{PASSWORD_LIMIT, read_text};
 use tasklock_core::backend::StepResult;
-use tower::{BoxError, ServiceBuilder};
 
 use super::files;
 use crate::{
@@ -83,34 +77,6 @@ impl Source {
         config.connect_timeout = Some(CONNECT_TIMEOUT);
         Ok(config)
     }
-}
-
-pub(super) fn client(mut config: Config) -> StepResult<Client> {
-    files::embed_identity(&mut config.auth_info)?;
-    // `kube` uses the default of the process, and panics if the program has two providers and has chosen none.
-    let _ = crypto_provider().install_default();
-    // A proxy resolves the server's name itself.
-    let client = if config.proxy_url.is_some() { Client::try_from(config) } else { direct_client(config) };
-    client.map_err(|error| error::client(&error))
-}
-
-/// Builds a client with a connector of our own. That of `kube` tries the addresses of a name in turn, so an
-/// unresponsive one would use up the whole time.
-fn direct_client(config: Config) -> kube::Result<Client> {
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
-    tcp.set_connection_attempt_delay(Some(TCP_HEAD_START));
-    let login = config.auth_layer()?;
-    let mut connector = TimeoutConnector::new(config.rustls_https_connector_with_connector(tcp)?);
-    connector.set_connect_timeout(config.connect_timeout);
-    let http = legacy::Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).build(connector);
-    let service = ServiceBuilder::new()
-        .layer(config.base_uri_layer())
-        .option_layer(login)
-        .layer(config.extra_headers_layer()?)
-        .map_err(BoxError::from)
-        .service(http);
-    Ok(Client::new(service, config.default_namespace))
 }
 
 fn load_from_kubeconfig(paths: &[PathBuf], context: &mut Option<String>) -> StepResult<Config> {

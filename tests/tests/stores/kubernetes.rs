@@ -4,6 +4,7 @@ mod client_go;
 mod connecting;
 mod deployment;
 mod jobs;
+mod kubeconfigs;
 mod leases;
 mod logins;
 mod replies;
