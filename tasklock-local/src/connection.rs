@@ -105,7 +105,8 @@ impl Directory {
         // In `/var/tmp`, another user could have created the name first, and could later point it elsewhere.
         let name = fs::symlink_metadata(self.path.components().as_path()).map_err(unreadable)?;
         if name.is_symlink() && name.uid() != user && name.uid() != 0 {
-            return Err(LocalError::NotADirectory { path: path(), hint: ", but another user's link" });
+            let hint = ", but another user's link: to share its locks, run as that user";
+            return Err(LocalError::NotADirectory { path: path(), hint });
         }
         let found = fs::metadata(&self.path).map_err(unreadable)?;
         if !found.is_dir() {

@@ -17,7 +17,11 @@ pub enum LocalError {
         advice: String,
     },
     /// The path of the directory leads to something that is not a directory.
-    #[error("{} is not a directory{hint}; choose another directory", path.display())]
+    #[error(
+        "{} is not a directory{hint}; {}choose another directory",
+        path.display(),
+        if hint.is_empty() { "" } else { "for separate locks, " }
+    )]
     NotADirectory {
         /// Path of the directory.
         path: PathBuf,
@@ -25,7 +29,11 @@ pub enum LocalError {
         hint: &'static str,
     },
     /// The directory belongs to another user. That user could remove any lock.
-    #[error("{} belongs to user {owner}; choose a directory that belongs to user {user}", path.display())]
+    #[error(
+        "{} belongs to user {owner}: to share its locks, run as that user, as with `sudo -u '#{owner}'`; for separate \
+         locks, choose a directory that belongs to user {user}",
+        path.display()
+    )]
     Owner {
         /// Path of the directory.
         path: PathBuf,
@@ -45,7 +53,11 @@ pub enum LocalError {
         limit: &'static str,
     },
     /// This user cannot create files in the directory.
-    #[error("{} cannot be written by user {user}; choose a directory that this user can write to", path.display())]
+    #[error(
+        "{} cannot be written by user {user}: to share its locks, make it writable, under systemd with \
+         `ReadWritePaths=`; for separate locks, choose another directory",
+        path.display()
+    )]
     Unwritable {
         /// Path of the directory.
         path: PathBuf,

@@ -102,6 +102,7 @@ fn directories_that_other_users_can_write_are_refused() {
     }
     let error = open(&other).unwrap_err();
     assert!(matches!(&error, LocalError::Owner { .. }), "{error}");
+    assert!(error.to_string().contains(": to share its locks, run as that user"), "{error}");
     assert!(!error.is_retryable() && error.to_string().contains(&other.display().to_string()));
 }
 
