@@ -6,11 +6,7 @@ pub(crate) mod profile;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    fmt,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{fmt, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use object_store::{
@@ -22,7 +18,7 @@ use tasklock_connect::Login;
 use tasklock_core::backend::{BackendError, StepResult};
 use tokio::time::timeout;
 
-use self::issuers::{Cached, Issuer};
+use self::issuers::{Cached, Expiring, Issuer};
 use super::transport::Transport;
 use crate::{
     config::keys::{CREDENTIALS_HINT, INSTANCE, KeySource, PROFILE},
@@ -41,13 +37,6 @@ pub(super) enum Keys {
     Login(Login),
     Fixed(Arc<AwsCredential>),
     Role(Loader<Expiring>),
-}
-
-/// Temporary keys, and their expiry if it is known.
-#[derive(Clone)]
-pub(super) struct Expiring {
-    keys: Arc<AwsCredential>,
-    expiry: Option<SystemTime>,
 }
 
 /// The code that fetches temporary keys.

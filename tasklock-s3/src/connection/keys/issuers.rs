@@ -16,7 +16,7 @@ use tasklock_connect::read_token;
 use tasklock_core::{__private::lock, backend::BackendError};
 use url::Url;
 
-use super::{Expiring, profile};
+use super::profile;
 use crate::{
     config::keys::{Token, WebIdentity},
     connection::transport::Transport,
@@ -51,6 +51,13 @@ pub(super) struct Cached {
     issuer: Issuer,
     /// The cached credentials, and when to reload them.
     last: Mutex<Option<(Expiring, SystemTime)>>,
+}
+
+/// Temporary keys, and their expiry if it is known.
+#[derive(Clone)]
+pub(crate) struct Expiring {
+    pub(super) keys: Arc<AwsCredential>,
+    pub(super) expiry: Option<SystemTime>,
 }
 
 impl Cached {
