@@ -26,22 +26,27 @@ use crate::{
 
 const MOST_REGRETTED: f64 = 0.025;
 const MOST_IDLE: f64 = 0.01;
+/// Sets of 600 seeds have gains around 1.6.
+const LEAST_GAIN: f64 = 1.45;
 /// The gain of fewer workloads depends too much on their seeds.
 const WORKLOADS_FOR_GAIN: usize = 600;
 const RERUNS: u64 = 4;
 
 #[test]
 fn workloads_on_a_lock() {
-    judge(Kind::Exclusive, 1.45);
+    let (runs, gain) = judge(Kind::Exclusive, 6);
+    assert!(runs.len() < WORKLOADS_FOR_GAIN || gain >= LEAST_GAIN, "a gain of {gain:.2}");
 }
 
 #[test]
-fn workloads_on_a_semaphore() {
-    judge(Kind::Semaphore, 1.2);
+fn workloads_on_a_semaphore_stay_in_order() {
+    let (runs, _) = judge(Kind::Semaphore, 2);
+    runs.iter().for_each(|run| assert_eq!(run.ours.overtaking, 0, "{run:?}"));
 }
 
-fn judge(kind: Kind, least_gain: f64) {
-    let workloads: Vec<_> = seeds(6).left().map(|seed| Workload::draw(seed, kind)).collect();
+/// Runs and checks the workloads of this many seeds. Returns their figures, and the gain.
+fn judge(kind: Kind, count: u64) -> (Vec<Run>, f64) {
+    let workloads: Vec<_> = seeds(count).left().map(|seed| Workload::draw(seed, kind)).collect();
     let runs = run_all(&workloads);
     let faults: Vec<_> = runs.iter().filter_map(|run| Some(format!("{}: {run:?}", run.fault()?))).collect();
     let regretted: Vec<_> = runs.iter().filter(|run| run.is_regretted()).collect();
@@ -59,7 +64,7 @@ fn judge(kind: Kind, least_gain: f64) {
     println!("{summary}");
     assert!(faults.is_empty(), "{summary}\n{}", faults.join("\n"));
     assert!(regretted.len() as f64 <= MOST_REGRETTED * runs.len() as f64, "{summary}");
-    assert!(runs.len() < WORKLOADS_FOR_GAIN || gain >= least_gain, "{summary}");
+    (runs, gain)
 }
 
 /// The figures of one workload in both orders.

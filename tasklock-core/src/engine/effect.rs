@@ -98,7 +98,7 @@ pub enum Effect {
     Abandoned { lease: LeaseId, failure: Failure },
     /// Because of the shutdown, the lock is free before its minimum hold is over.
     Cut,
-    /// The first waiter does not get the lock, because its caller is about to give up.
+    /// The first waiter does not get the lock, because it is near its caller's timeout.
     PassedOver,
 }
 

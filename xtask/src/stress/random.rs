@@ -24,11 +24,11 @@ const BUILDS: [&str; 2] = [
     // These two come from the build of `cargo xtask test`.
     "--workspace --all-features --test behaviour --test groups",
     // Optimization saves the simulator more time than it costs, and the record backend shares that build of the core.
-    "--profile stress -p tasklock-simulator -p tasklock-record --bin tasklock-simulator --lib",
+    "--profile stress -p tasklock-simulator -p tasklock-record --bin tasklock-simulator --lib --test workloads",
 ];
 
 /// The first program runs concurrently with the others.
-const PROGRAMS: [Program; 4] = [
+const PROGRAMS: [Program; 5] = [
     Program {
         name: "behaviour",
         // With four seeds, the sweep has each fault at each call.
@@ -47,6 +47,7 @@ const PROGRAMS: [Program; 4] = [
     Program { name: "groups", scale: 8, tests: &["random::", "stamp_worlds::"] },
     Program { name: "tasklock_record", scale: 4, tests: &["tests::simulation::"] },
     Program { name: "tasklock-simulator", scale: 100, tests: &["tests::no_world"] },
+    Program { name: "workloads", scale: 100, tests: &["workloads_on_"] },
 ];
 
 pub(super) fn run(filters: &[String]) -> Result<(), Failure> {

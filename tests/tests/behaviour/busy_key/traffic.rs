@@ -3,7 +3,6 @@
 use std::{
     collections::{BTreeSet, HashMap},
     fmt,
-    ops::RangeInclusive,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -28,11 +27,8 @@ const LOCK_DELAY: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug)]
 pub(super) struct Traffic {
     pub(super) arrivals: Arrivals,
-    /// The range of the clients' timeouts, in ms.
-    pub(super) timeout: RangeInclusive<u64>,
+    pub(super) timeout: Duration,
     pub(super) retries: u32,
-    /// The share of the clients that have no timeout, in percent.
-    pub(super) without_timeout: u64,
     pub(super) lockers: usize,
     pub(super) kind: Kind,
     pub(super) fairness: Fairness,
@@ -112,9 +108,8 @@ impl Traffic {
     pub(super) fn at(percent: u64, timeout_ms: u64) -> Self {
         Traffic {
             arrivals: Arrivals::Open(percent),
-            timeout: timeout_ms..=timeout_ms,
+            timeout: MS(timeout_ms),
             retries: 0,
-            without_timeout: 0,
             lockers: 1,
             kind: Kind::Exclusive,
             fairness: Fairness::default(),
@@ -155,10 +150,6 @@ impl Service {
             lockers[0].pool("account").assign((0..members).map(|member| member.to_string())).await.unwrap();
         }
         Service { lockers, books: Arc::default(), random: Random(traffic.seed), clients: JoinSet::new() }
-    }
-
-    pub(super) fn locker(&self) -> &Locker {
-        &self.lockers[0]
     }
 
     /// Sends traffic for this time, and returns its figures. Calls that have not ended continue in the next period.
@@ -204,18 +195,13 @@ impl Service {
         }
     }
 
-    fn client(&mut self, traffic: &Traffic, locker_number: usize) -> Client {
-        let (shortest, longest) = traffic.timeout.clone().into_inner();
-        let timeout = match self.random.next(100) < traffic.without_timeout {
-            true => Duration::MAX,
-            false => MS(shortest + self.random.next(longest - shortest + 1)),
-        };
+    fn client(&self, traffic: &Traffic, locker_number: usize) -> Client {
         Client {
             locker: self.lockers[locker_number].clone(),
             locker_number,
             kind: traffic.kind,
             books: self.books.clone(),
-            timeout,
+            timeout: traffic.timeout,
             retries: traffic.retries,
         }
     }
@@ -321,8 +307,8 @@ impl AsyncLock for WithoutHandOff {
 
 impl fmt::Display for Traffic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Traffic { arrivals, timeout, retries, without_timeout, lockers, kind, hand_off, .. } = self;
-        write!(f, "{arrivals:?}, timeout {timeout:?} ms ({without_timeout} % none), {retries} retries, ")?;
+        let Traffic { arrivals, timeout, retries, lockers, kind, hand_off, .. } = self;
+        write!(f, "{arrivals:?}, timeout {timeout:?}, {retries} retries, ")?;
         write!(f, "{lockers} lockers, {kind:?}, hand-off {hand_off}")
     }
 }
