@@ -30,8 +30,8 @@ use crate::{
 
 /// The longest expected time between the starts of the same run on different machines.
 const MAX_START_SKEW: Duration = Duration::from_secs(600);
-/// `once` announces a pause after a failed run if it is longer than this.
-const LONGEST_SILENT_PAUSE: Duration = Duration::from_secs(2);
+/// `once` announces a backoff after a failed run if it is longer than this.
+const LONGEST_SILENT_BACKOFF: Duration = Duration::from_secs(2);
 
 /// `tasklock once`.
 pub(crate) async fn once(
@@ -71,18 +71,19 @@ pub(crate) async fn once(
         attempted
     };
     let warn = |text| say!("warning: {:?}: {text}", once.key);
-    let has_announced_pause = AtomicBool::new(false);
-    let on_pause = |pause: Duration| {
-        if pause > LONGEST_SILENT_PAUSE && !has_announced_pause.swap(true, Relaxed) {
-            let pause = humantime::format_duration(rounded(pause));
+    let has_announced_backoff = AtomicBool::new(false);
+    let on_backoff = |backoff: Duration| {
+        if backoff > LONGEST_SILENT_BACKOFF && !has_announced_backoff.swap(true, Relaxed) {
+            let backoff = humantime::format_duration(rounded(backoff));
             say!(
-                "pausing for {pause}, because the last run of {:?} has failed: add `--try` to start at once",
+                "backing off for {backoff}, because the last run of {:?} has failed: add `--try` to start at once",
                 once.key
             );
         }
     };
     let retries = RetryRule::fail_fast().for_outage(once.wait.outage_timeout()).announcing(&announce);
-    match run_once(job.retries(once.job.retries), cron, link.stop.clone(), &warn, &on_pause, retries, command).await? {
+    match run_once(job.retries(once.job.retries), cron, link.stop.clone(), &warn, &on_backoff, retries, command).await?
+    {
         Once::Done if was_done_long_before(lock, once, tick, start).await => {
             tick::warn_of_schedule_mismatch(once, tick, start)?
         }

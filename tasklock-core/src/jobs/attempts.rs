@@ -15,7 +15,7 @@ use super::{job_status::FailureCause, retry_rule::Warn};
 use crate::retry::RetryPolicy;
 
 /// The backoff between attempts, for the option `retries`.
-const PAUSES: RetryPolicy =
+const BACKOFF: RetryPolicy =
     RetryPolicy::exponential(Duration::from_secs(1), Duration::from_secs(60)).factor(2.0).jitter(0.1);
 
 /// The error of a job.
@@ -67,7 +67,7 @@ impl<E> Failed<E> {
 pub(super) type AttemptFailure<E> = Failed<Result<E, Box<dyn Any + Send>>>;
 
 /// Calls `job` until it succeeds, at most `retries` more times. No attempt begins after `end`, or after an interrupted
-/// one. During each pause, `note` stores the number of failed attempts.
+/// one. During each backoff, `note` stores the number of failed attempts.
 pub(super) async fn attempt<T, E, F: Future<Output = Result<T, Failed<E>>>, N: Future>(
     job: &mut impl FnMut() -> F,
     retries: u32,
@@ -88,13 +88,13 @@ pub(super) async fn attempt<T, E, F: Future<Output = Result<T, Failed<E>>>, N: F
             return Err(failure);
         }
         failures += 1;
-        let pause = PAUSES.pause(failures);
-        let text = format!("the job failed; retry {failures} of {retries} starts in {pause:.1?}: {}", failure.text);
-        let pause = async {
+        let backoff = BACKOFF.pause(failures);
+        let text = format!("the job failed; retry {failures} of {retries} starts in {backoff:.1?}: {}", failure.text);
+        let backoff = async {
             warn(text);
-            join!(sleep(pause), async { _ = note(failures).await });
+            join!(sleep(backoff), async { _ = note(failures).await });
         };
-        select! { biased; () = &mut end => return Err(failure), () = pause => {} }
+        select! { biased; () = &mut end => return Err(failure), () = backoff => {} }
     }
 }
 

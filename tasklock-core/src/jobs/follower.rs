@@ -110,7 +110,7 @@ impl<'a> Follower<'a> {
                     // the retry policy has ended the wait, or the schedule stops
                     next = Some(tick);
                     has_worked = true;
-                    self.pause(u32::MAX).await;
+                    self.back_off(u32::MAX).await;
                     continue;
                 }
                 Err(Undone::Job(failure)) => ScheduleEvent::Failed { tick, error: failure.text },
@@ -126,7 +126,7 @@ impl<'a> Follower<'a> {
                     self.report(&ScheduleEvent::Interrupted { tick, error });
                     next = Some(tick);
                     failures += 1;
-                    self.pause(failures).await;
+                    self.back_off(failures).await;
                     continue;
                 }
                 Err(Undone::Lock(error)) => return Err(error),
@@ -163,7 +163,7 @@ impl<'a> Follower<'a> {
                 (Err(error), Some(tick)) => self.report(&ScheduleEvent::Interrupted { tick, error }),
             }
             failures += 1;
-            self.pause(failures).await;
+            self.back_off(failures).await;
         };
         let latest_done = ticks.latest_until(self.stored_now());
         let Some(missed) = missed else {
@@ -214,7 +214,7 @@ impl<'a> Follower<'a> {
     ) -> Result<Once<()>, Undone<Option<LockError>>> {
         let warn = |warning| self.warn(warning);
         let context = RunContext {
-            on_pause: &drop,
+            on_backoff: &drop,
             clock: &*self.plan.clock,
             warn: &warn,
             stop: self.stop,
@@ -297,7 +297,7 @@ impl<'a> Follower<'a> {
         number_of((self.plan.clock)()).unwrap_or(0)
     }
 
-    async fn pause(&self, failures: u32) {
+    async fn back_off(&self, failures: u32) {
         self.stop.run_until_cancelled(sleep(ERROR_PAUSES.pause(failures))).await;
     }
 

@@ -136,7 +136,7 @@ impl OnceKey {
 
     /// Runs the job again after an error or a panic, up to this number of times. Set all other options first.
     ///
-    /// The pauses double from 1 s to 1 min. This process keeps the lock meanwhile, so [`max_hold`](OnceKey::max_hold)
+    /// The backoff doubles from 1 s to 1 min. This process keeps the lock meanwhile, so [`max_hold`](OnceKey::max_hold)
     /// limits all attempts together. Combining this option with [`at_most_once`](OnceKey::at_most_once) makes the call
     /// fail.
     ///
@@ -185,7 +185,7 @@ impl OnceKey {
     }
 
     /// As [`run`](OnceKey::run), for a job that can fail. After an error, the tick is not done: a waiting process runs
-    /// the job again, and so does your next call for this tick. Each first pauses within its `wait`: until 1 s after the
+    /// the job again, and so does your next call for this tick. Each first backs off within its `wait`: until 1 s after the
     /// first failure, and twice as long after each further one, up to 1 min.
     ///
     /// # Errors
@@ -227,7 +227,7 @@ impl OnceKey {
         &self,
         stop: CancellationToken,
         warn: Warn<'_>,
-        on_pause: &(dyn Fn(Duration) + Sync),
+        on_backoff: &(dyn Fn(Duration) + Sync),
         retries: Option<RetryRule<'_>>,
         job: impl FnMut() -> F,
     ) -> impl Future<Output = Result<Once<T>, E>> {
@@ -250,7 +250,7 @@ impl OnceKey {
             let context = RunContext {
                 clock: &wall_clock,
                 warn: &warn,
-                on_pause,
+                on_backoff,
                 stop: &stop,
                 has_worked: false,
                 resumes: false,
@@ -353,14 +353,14 @@ pub async fn run_once<E: From<LockError>, F: Future<Output = Result<(), Failed<E
     cron: Option<super::cron::Cron>,
     stop: CancellationToken,
     warn: Warn<'_>,
-    on_pause: &(dyn Fn(Duration) + Sync),
+    on_backoff: &(dyn Fn(Duration) + Sync),
     retries: RetryRule<'_>,
     job: impl FnMut() -> F,
 ) -> Result<Once<()>, E> {
     if let Some(cron) = cron {
         once.rules.set_cron(cron);
     }
-    once.call_with(stop, warn, on_pause, Some(retries), job).await
+    once.call_with(stop, warn, on_backoff, Some(retries), job).await
 }
 
 /// Returns the time by which a run dates failures. In a seeded test, it follows the paused clock.

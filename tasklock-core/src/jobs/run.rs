@@ -3,7 +3,7 @@
 //! ```text
 //! Starting ──► Waiting ──► Checking ──► Claiming ──► Running ──► Recording ──► Ended
 //!                 ▲   ▲        │ │  (at_most_once)      ▲
-//!                 │ Pausing ◄──┘ └──────────────────────┘
+//!                 │ Backoff ◄──┘ └──────────────────────┘
 //!              Setback ◄── an error or a lost lock before the job; for the CLI, also a job that a lost lock has interrupted
 //! ```
 //!
@@ -155,8 +155,8 @@ impl Rules {
 pub(super) struct RunContext<'a> {
     pub(super) clock: &'a (dyn Fn() -> SystemTime + Sync),
     pub(super) warn: &'a (dyn Fn(Warning) + Sync),
-    /// Receives the length of each pause after another run's failure.
-    pub(super) on_pause: &'a (dyn Fn(Duration) + Sync),
+    /// Receives the length of each backoff after another run's failure.
+    pub(super) on_backoff: &'a (dyn Fn(Duration) + Sync),
     /// Cancels waiting. A job that is already running may finish.
     pub(super) stop: &'a CancellationToken,
     /// Whether the store has worked before this call.
@@ -179,18 +179,18 @@ pub(super) struct Run<'a> {
     seen_status: LastSeen,
     has_warned_of_outage: AtomicBool,
     waits_since: OnceLock<Instant>,
-    /// The ID of the last failed run after which this run has paused, and the start of its first pause.
-    paused: Mutex<Option<(u64, Instant)>>,
+    /// The ID of the last failed run after which this run has backed off, and the start of its first backoff.
+    backed_off: Mutex<Option<(u64, Instant)>>,
 }
 
 type Ending<T, E> = Result<Once<T>, Undone<E>>;
 
 /// Why a job's status keeps a run from starting.
 enum Obstacle {
-    /// This `run` of the same tick has just failed. Without a pause, a short fault would make all waiters fail.
+    /// This `run` of the same tick has just failed. Without a backoff, a short fault would make all waiters fail.
     FreshFailure {
         run: u64,
-        pause: Duration,
+        backoff: Duration,
     },
     /// The job may be what ends its process.
     Interruptions(LockError),
@@ -207,8 +207,8 @@ enum RunPhase<T, E> {
     Waiting(Write),
     /// Reads the record again under the lock, and notes the start.
     Checking(Guard, Write),
-    /// Another run of this tick has just failed. This run pauses without the lock.
-    Pausing(Duration),
+    /// Another run of this tick has just failed. This run backs off without the lock.
+    Backoff(Duration),
     Claiming(Guard, Start, Write),
     Running(Guard, Start),
     Recording(Guard, Finished<T, E>),
@@ -238,7 +238,7 @@ impl<'a> Run<'a> {
             seen_status: LastSeen::default(),
             has_warned_of_outage: AtomicBool::new(false),
             waits_since: OnceLock::new(),
-            paused: Mutex::default(),
+            backed_off: Mutex::default(),
         }
     }
 
@@ -261,7 +261,7 @@ impl<'a> Run<'a> {
                 RunPhase::Starting { delay } => self.unless_stopped(Write::NotSent, self.start(delay)).await,
                 RunPhase::Waiting(claim) => self.unless_stopped(claim, self.wait_again(claim)).await,
                 RunPhase::Checking(guard, claim) => Box::pin(self.check(guard, claim)).await,
-                RunPhase::Pausing(time) => self.unless_stopped(Write::NotSent, Box::pin(self.pause(time))).await,
+                RunPhase::Backoff(time) => self.unless_stopped(Write::NotSent, Box::pin(self.back_off(time))).await,
                 RunPhase::Claiming(guard, start, claim) => Box::pin(self.claim(guard, start, claim)).await,
                 RunPhase::Running(guard, start) => self.run_job(guard, start, &mut job).await,
                 RunPhase::Recording(guard, finished) => Box::pin(self.record(guard, finished)).await,
@@ -324,9 +324,9 @@ impl<'a> Run<'a> {
         let next = match while_held(guard.lease(), self.note_start(&ticks, claim)).await {
             Ok(Ok(start)) if self.rules.at_most_once => return RunPhase::Claiming(guard, start, claim),
             Ok(Ok(start)) => return RunPhase::Running(guard, start),
-            Ok(Err(Obstacle::FreshFailure { run, pause })) => {
-                lock(&self.paused).get_or_insert((run, Instant::now())).0 = run;
-                RunPhase::Pausing(pause)
+            Ok(Err(Obstacle::FreshFailure { run, backoff })) => {
+                lock(&self.backed_off).get_or_insert((run, Instant::now())).0 = run;
+                RunPhase::Backoff(backoff)
             }
             Ok(Err(Obstacle::Interruptions(error))) => RunPhase::Ended(Err(Undone::Skipped(error))),
             Ok(Err(Obstacle::Zone(wrong))) => RunPhase::Ended(Err(Undone::Lock(wrong.into()))),

@@ -11,10 +11,10 @@ use crate::{
     mutex::lock,
 };
 
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-/// A call begins no pause this long after its first one. Otherwise, the calls of a job that keeps failing would pile up.
-const PAUSING_LIMIT: Duration = Duration::from_secs(180);
+const FIRST_BACKOFF: Duration = Duration::from_secs(1);
+const LONGEST_BACKOFF: Duration = Duration::from_secs(60);
+/// A call begins no backoff this long after its first one. Otherwise, the calls of a job that keeps failing would pile up.
+const BACKOFF_LIMIT: Duration = Duration::from_secs(180);
 
 impl Run<'_> {
     pub(super) fn check_status(&self, status: &Status) -> Result<(), Obstacle> {
@@ -32,17 +32,17 @@ impl Run<'_> {
         let failure = status.failure_of(self.tick)?;
         let run = failure.start.run;
         let doublings = failure.of_tick().ended.saturating_sub(1);
-        let whole = FIRST_PAUSE.saturating_mul(2_u32.saturating_pow(doublings)).min(LONGEST_PAUSE);
-        // Whole seconds, so that a test on paused time takes the same steps in each run.
+        let whole = FIRST_BACKOFF.saturating_mul(2_u32.saturating_pow(doublings)).min(LONGEST_BACKOFF);
+        // Whole seconds, so that a test on backoffd time takes the same steps in each run.
         let age = Duration::from_secs(self.clock().saturating_sub(failure.ended?) / 1_000);
-        let pause = whole.saturating_sub(age).min(self.wait_left().unwrap_or(whole));
-        let ends = self.clock().saturating_add((pause + FIRST_PAUSE).as_millis() as u64);
+        let backoff = whole.saturating_sub(age).min(self.wait_left().unwrap_or(whole));
+        let ends = self.clock().saturating_add((backoff + FIRST_BACKOFF).as_millis() as u64);
         // The next tick must not overtake this one.
         let is_in_time = self.rules.tick_after(self.tick).is_none_or(|next| ends < next);
-        // Pause only once for each failure, because it stays fresh for long if this process's clock is behind.
-        let may_pause = |(after, first): (u64, Instant)| after != run && first.elapsed() < PAUSING_LIMIT;
-        let is_due = !pause.is_zero() && is_in_time && lock(&self.paused).is_none_or(may_pause);
-        is_due.then_some(Obstacle::FreshFailure { run, pause })
+        // Back off only once for each failure, because it stays fresh for long if this process's clock is behind.
+        let may_back_off = |(after, first): (u64, Instant)| after != run && first.elapsed() < BACKOFF_LIMIT;
+        let is_due = !backoff.is_zero() && is_in_time && lock(&self.backed_off).is_none_or(may_back_off);
+        is_due.then_some(Obstacle::FreshFailure { run, backoff })
     }
 }
 

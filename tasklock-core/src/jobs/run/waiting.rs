@@ -72,9 +72,9 @@ impl Run<'_> {
         self.wait_unless_done(self.lock.clone()).await
     }
 
-    /// Pauses, and waits again. Both count towards the option `wait`.
-    pub(super) async fn pause<T, E>(&self, time: Duration) -> Result<RunPhase<T, E>, LockError> {
-        (self.context.on_pause)(time);
+    /// Backs off, and waits again. Both count towards the option `wait`.
+    pub(super) async fn back_off<T, E>(&self, time: Duration) -> Result<RunPhase<T, E>, LockError> {
+        (self.context.on_backoff)(time);
         select! {
             biased;
             () = self.lock.locker()?.driver().drains() => return Err(LockError::ShutDown),
