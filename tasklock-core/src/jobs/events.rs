@@ -53,6 +53,10 @@ impl<'a> JobCall<'a> {
         JobCall { driver, key, since: driver.now(), outcome: None }
     }
 
+    pub(super) fn note_success(&self) {
+        self.driver.reporter().audience.note_success(self.key);
+    }
+
     pub(super) fn end(mut self, outcome: JobOutcome) {
         self.outcome = Some(outcome);
     }

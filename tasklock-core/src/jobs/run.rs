@@ -297,6 +297,10 @@ impl<'a> Run<'a> {
                 RunPhase::Ended(ending) => break ending,
             };
         };
+        // With `at_most_once`, a tick is done as soon as it has begun, so that says nothing about its success.
+        if matches!(ending, Ok(Once::Ran(_))) || matches!(ending, Ok(Once::Done)) && !self.rules.at_most_once {
+            call.note_success();
+        }
         call.end(match ending {
             Ok(Once::Ran(_)) => JobOutcome::Ran,
             Ok(Once::Done) => JobOutcome::Done,

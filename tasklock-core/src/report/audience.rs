@@ -12,7 +12,7 @@ use super::{
     outcome::AcquireOutcome,
     shown::Shown,
 };
-use crate::{ending::LossReason, no_wait::NoWait};
+use crate::{ending::LossReason, key::name::Key, no_wait::NoWait};
 
 /// The user's settings for logs, observers and metrics.
 #[derive(Default)]
@@ -68,6 +68,13 @@ impl Audience {
         return catch_unwind(AssertUnwindSafe(|| self.metrics.queued().map(QueueGauge))).ok().flatten();
         #[cfg(not(feature = "metrics"))]
         None
+    }
+
+    /// Moves the gauge of the job's last success.
+    #[cfg_attr(not(feature = "metrics"), allow(unused_variables, clippy::unused_self))]
+    pub(crate) fn note_success(&self, job: &Key) {
+        #[cfg(feature = "metrics")]
+        drop(catch_unwind(AssertUnwindSafe(|| self.metrics.note_success(job))));
     }
 
     /// Sends `event` to all receivers, even if one of them panics.

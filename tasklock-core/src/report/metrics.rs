@@ -100,7 +100,7 @@ impl Metrics {
         describe_gauge!(
             JOB_LAST_DONE,
             Unit::Seconds,
-            "Unix time at which this process last ran a job, or found it done"
+            "Unix time at which this process last knew that a job had succeeded"
         );
         describe_counter!(JOB_OVERDUE, "Times that a tick was found waiting for the job of an earlier tick");
         describe_gauge!(LEADER_STATUS, "1 while this process leads, 0 otherwise");
@@ -134,6 +134,13 @@ impl Metrics {
             counter!(LEASE_LOSSES, self.with("reason", name_of(reason))).increment(1);
         }
         gauge!(LEASE_ACTIVE, self.grouped(keys, None)).decrement(1);
+    }
+
+    pub(super) fn note_success(&self, job: &Key) {
+        if Metrics::are_recorded() {
+            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+            gauge!(JOB_LAST_DONE, self.named(job)).set(now);
+        }
     }
 
     fn count_job(&self, key: &Key, outcome: JobOutcome, calls: u64) {
@@ -191,13 +198,7 @@ impl Observer for Metrics {
                 counter!(JOB_OVERDUE, self.named(key)).increment(0);
             }
             Observed::JobOverdue { key, .. } => counter!(JOB_OVERDUE, self.named(key)).increment(1),
-            Observed::JobEnded { key, outcome, .. } => {
-                self.count_job(key, outcome, 1);
-                if let JobOutcome::Ran | JobOutcome::Done = outcome {
-                    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-                    gauge!(JOB_LAST_DONE, self.named(key)).set(now);
-                }
-            }
+            Observed::JobEnded { key, outcome, .. } => self.count_job(key, outcome, 1),
             Observed::CampaignStarted { key } => gauge!(LEADER_STATUS, self.named(key)).increment(0),
             Observed::TermStarted { key, .. } => gauge!(LEADER_STATUS, self.named(key)).increment(1),
             Observed::TermEnded { key, .. } => gauge!(LEADER_STATUS, self.named(key)).decrement(1),

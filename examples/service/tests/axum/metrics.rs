@@ -142,6 +142,20 @@ async fn a_job_counts_its_calls_and_has_the_time_when_it_was_done() {
 }
 
 #[tokio::test]
+async fn a_failed_tick_of_at_most_once_leaves_the_time_of_the_last_success() {
+    recorded(Locker::builder(MemoryLock::new()), async |lock, read| {
+        let last_done = || read(r#"tasklock_job_last_done_seconds{name="mail"}"#);
+        let mail = |second| lock.once("mail", UNIX_EPOCH + Duration::from_secs(second)).at_most_once();
+        _ = mail(1).run(async {}).await.expect("a store");
+        let succeeded = last_done();
+        mail(2).run_result(async { Err::<(), _>(tasklock::LockError::NoLocker) }).await.expect_err("a failed job");
+        assert_eq!(mail(2).run(async {}).await.expect("a store"), tasklock::locks::Once::Done);
+        assert!(succeeded > 0.0 && last_done() == succeeded);
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_tick_that_waits_for_an_earlier_one_is_counted() {
     recorded(Locker::builder(MemoryLock::new()), async |lock, read| {
         let overdue = || read(r#"tasklock_job_overdue_total{name="report"}"#);
