@@ -325,6 +325,10 @@ impl<'a> Run<'a> {
         {
             return self.leave(guard, RunPhase::Ended(ending)).await;
         }
+        // The shutdown may have begun during the wait for the lock.
+        if claim == Write::NotSent && self.would_be_lost_in_drain(guard.driver()) {
+            return self.leave(guard, RunPhase::Setback(LockError::ShutDown, claim)).await;
+        }
         let next = match while_held(guard.lease(), self.note_start(&ticks, claim)).await {
             Ok(Ok(start)) if self.rules.at_most_once => return RunPhase::Claiming(guard, start, claim),
             Ok(Ok(start)) => return RunPhase::Running(guard, start),

@@ -1,6 +1,6 @@
 //! The phases before the lock: the run waits for the lock, or until another process has done the tick.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use tokio::{
     select,
@@ -9,6 +9,7 @@ use tokio::{
 
 use super::{Run, RunPhase};
 use crate::{
+    driver::driver::Driver,
     error::LockError,
     jobs::{
         job::Job,
@@ -94,6 +95,11 @@ impl Run<'_> {
         }
     }
 
+    /// Whether a shutdown has begun, and could cancel this job after its tick is recorded. Another instance should run it.
+    pub(super) fn would_be_lost_in_drain(&self, driver: &Arc<Driver>) -> bool {
+        self.rules.at_most_once && driver.is_draining() && !is_under_lock(driver)
+    }
+
     async fn wait_unless_done<T, E>(&self, lock: KeyLock) -> Result<RunPhase<T, E>, LockError> {
         let warn = |text| self.warn(text);
         let ticks = self.read_without_lock(RetryRule::after_success(&warn)).await?;
@@ -110,7 +116,7 @@ impl Run<'_> {
         warn: Warn<'_>,
     ) -> Result<RunPhase<T, E>, LockError> {
         let driver = lock.locker()?.driver();
-        if driver.rejects_new_jobs() && !is_under_lock(driver) {
+        if driver.rejects_new_jobs() && !is_under_lock(driver) || self.would_be_lost_in_drain(driver) {
             return Err(LockError::ShutDown);
         }
         // With `at_most_once`, the holder records the tick before its job, and that ends this wait.
