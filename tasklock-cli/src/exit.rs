@@ -16,7 +16,8 @@ pub(crate) const LOST: u8 = 79;
 pub(crate) const TOO_LONG: u8 = 124;
 
 /// Phrases in the library's error messages, each with its replacement for the command line.
-const CLI_WORDING: [(&str, &str); 8] = [
+const CLI_WORDING: [(&str, &str); 9] = [
+    ("or call `pause_new`", "or add `--new`"),
     (", and then restart this process)", ")"),
     (", `file:///directory` or `memory:`", " or `file:///directory`"),
     ("use `any` with one key for each permit, or choose", "leave out `--permits`, or choose"),

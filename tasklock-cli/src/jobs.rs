@@ -1,6 +1,7 @@
 //! Runs a command once for each tick: `once` and `schedule`.
 
 use std::{
+    io::{IsTerminal as _, stderr},
     sync::{
         Mutex,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -11,7 +12,7 @@ use std::{
 use tasklock::{
     __private::{
         self, LONGEST_WAIT,
-        jobs::{Failed, RetryRule, delay_of, may_repeat, period_from, run_once, run_schedule},
+        jobs::{CallSettings, Failed, RetryRule, delay_of, may_repeat, period_from, run_once, run_schedule},
         rounded,
     },
     LockError, Locker, OnLost, ReleaseMode, Wait,
@@ -44,7 +45,7 @@ pub(crate) async fn once(
     let start = SystemTime::now();
     let ttl = Limits::of(&once.guarded).ttl;
     check_parents(lock, &once.key, once.wait.limit()).await?;
-    announce_delay(&once.key, &once.job, verbose);
+    announce_delay(&once.key, &once.job, verbose && once.tick.is_none());
     let cron = once.cron.as_ref().map(|expression| Cron::new(expression, &once.job.zone));
     let cron = cron.transpose().map_err(LockError::from)?;
     // By default, a waiter leaves when the next start replaces it. Otherwise, waiters would pile up behind a hung job.
@@ -55,7 +56,7 @@ pub(crate) async fn once(
         .once(&once.key, once.every.map_or(tick.into(), |period| period_from(tick, period)))
         .ttl(ttl)
         .wait(wait)
-        .jitter(once.job.jitter.unwrap_or_default())
+        .jitter(once.job.jitter.filter(|_| once.tick.is_none()).unwrap_or_default())
         .take_over(true)
         .on_lost(OnLost::Finish) // the supervisor ends the command
         .release_mode(ReleaseMode::Background);
@@ -82,14 +83,34 @@ pub(crate) async fn once(
         }
     };
     let retries = RetryRule::fail_fast().for_outage(once.wait.outage_timeout()).announcing(&announce);
-    match run_once(job.retries(once.job.retries), cron, link.stop.clone(), &warn, &on_backoff, retries, command).await?
-    {
+    let settings = CallSettings {
+        stop: link.stop.clone(),
+        warn: &warn,
+        on_backoff: &on_backoff,
+        retries: Some(retries),
+        is_from_crontab: cron.is_some() && once.tick.is_none(),
+    };
+    match run_once(job.retries(once.job.retries), cron, settings, command).await? {
+        Once::Paused if runner.has_begun() => {
+            let message = format!("{:?} is paused, so its interrupted run is not repeated", once.key);
+            return Err(Failure::new(LOST, message));
+        }
+        Once::Paused if once.tick.is_some() => {
+            return Err(once.wait.conflict(format!("{:?} is paused: run `tasklock unpause` first", once.key)));
+        }
+        // Cron mails each line on stderr.
+        Once::Paused if verbose || stderr().is_terminal() => {
+            say!("{:?} skips the tick {}, because of a pause", once.key, utc(tick));
+        }
+        Once::Done if once.tick.is_some() => {
+            say!("the tick {0} is done already: `tasklock forget` with `--tick {0}` lets it run again", utc(tick));
+        }
         Once::Done if was_done_long_before(lock, once, tick, start).await => {
             tick::warn_of_schedule_mismatch(once, tick, start)?
         }
         Once::Done if verbose => say!("{:?} is done for this period (tick {})", once.key, utc(tick)),
         Once::Ran(()) if runner.was_outlasted.load(Relaxed) => return Ok(TOO_LONG),
-        Once::Ran(()) | Once::Done => {}
+        Once::Ran(()) | Once::Done | Once::Paused => {}
         Once::RunningAt(_) if link.stop.is_cancelled() => return Err(link.stop_failure()),
         Once::RunningAt(holder) => {
             let by = holder.map_or_else(String::new, |holder| format!(" by {holder}"));
@@ -202,6 +223,10 @@ impl<'a> Runner<'a> {
                 _ => return Err(failed.map(drop)),
             }
         }
+    }
+
+    fn has_begun(&self) -> bool {
+        __private::lock(&self.first_attempt).is_some()
     }
 
     fn count_start(&self, tick: SystemTime) -> u32 {

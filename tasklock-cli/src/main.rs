@@ -21,7 +21,9 @@
 //! | `show` | shows locks: `ls` and `who` |
 //! | `revoke` | breaks a lock: `break` |
 //! | `fleet` | shows the owners of shards: `fleet` |
-//! | `history` | shows and changes the history of jobs: `jobs` and `forget` |
+//! | `history`, `health` | show the history of jobs, and find their problems: `jobs` |
+//! | `forget` | lets ticks run again: `forget` |
+//! | `pause` | pauses jobs: `pause` and `unpause` |
 //! | `output`, `table` | write text, JSON and tables, without control characters |
 //! | `messages` | writes to stderr without blocking |
 //! | `doctor` | checks a store, and lets clients race on it |
@@ -44,8 +46,10 @@ mod descriptors;
 mod doctor;
 mod exit;
 mod fleet;
+mod forget;
 mod generate;
 mod guarded;
+mod health;
 mod history;
 mod holders;
 mod input;
@@ -54,6 +58,7 @@ mod messages;
 mod nesting;
 mod outage;
 mod output;
+mod pause;
 mod revoke;
 mod schema;
 mod shards;
@@ -200,7 +205,9 @@ async fn use_locks(cli: &Cli, lock: &Locker, due: SystemTime, link: &Link) -> Re
         Task::Who { keys, output } => show::holders(lock, keys, output.json, cli.verbose).await,
         Task::Jobs(jobs) => history::list(cli, lock, jobs).await,
         Task::Fleet(fleet) => fleet::show(lock, fleet).await,
-        Task::Forget(forget) => history::forget(lock, forget).await,
+        Task::Forget(wanted) => forget::perform(lock, wanted).await,
+        Task::Pause(wanted) => pause::pause(lock, wanted).await,
+        Task::Unpause { keys, output } => pause::unpause(lock, keys, output.json).await,
         Task::Break(wanted) => revoke::perform(lock, wanted).await,
         Task::Sweep { output } => sweep::perform(cli, lock, output.json).await,
         _ => Ok(0),

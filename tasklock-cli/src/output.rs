@@ -2,7 +2,7 @@
 
 use std::{
     io::{Write as _, stdout},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use tasklock::__private::Escaped;
@@ -36,6 +36,14 @@ pub(crate) fn escape_lines(text: &str) -> String {
 
 pub(crate) fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// A moment as the time since or until it, such as `3m ago`.
+pub(crate) fn ago(time: SystemTime) -> String {
+    match time.elapsed() {
+        Err(ahead) if ahead.duration() >= Duration::from_secs(1) => format!("in {}", short_duration(ahead.duration())),
+        since => format!("{} ago", short_duration(since.unwrap_or_default())),
+    }
 }
 
 /// A time in its largest unit, such as `3m`.

@@ -21,6 +21,7 @@ pub(crate) use crate::output::print;
 use crate::{
     args::List,
     exit::Failure,
+    health::Tolerance,
     history,
     holders::name_and_permits,
     output::{ms, print_on_empty_screen, short_duration},
@@ -97,7 +98,7 @@ pub(crate) async fn holders(lock: &Locker, keys: &[String], json: bool, verbose:
         (true, _) => locks.iter().map(line).collect(),
         (false, true) => table(&locks),
         (false, false) => {
-            format!("{}\n{}", table(&locks), history::table(&jobs, history::Tolerance::DEFAULT))
+            format!("{}\n{}", table(&locks), history::table(&jobs, Tolerance::DEFAULT, history::Detail::Summary))
         }
     })?;
     for (key, state) in &locks {

@@ -35,9 +35,10 @@ pub use crate::{
     ending::ReleaseOutcome,
     jobs::{
         job::Job,
-        job_status::{FailureCause, JobFailure, JobRun, JobSchedule, JobStart, JobStatus},
+        job_status::{FailureCause, JobFailure, JobPause, JobRun, JobSchedule, JobStart, JobStatus, PastRun},
         leader::{Campaign, Leader, Leadership},
         once::{OnceKey, RetriedOnce},
+        operator::PauseOutcome,
         run::Once,
         shards::{Sharding, Shards, shard::Shard},
         term::Term,

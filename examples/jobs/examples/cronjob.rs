@@ -25,6 +25,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let due = UNIX_EPOCH + Duration::from_secs(60 * minute);
     match lock.once("report", due).run_result(report()).await? {
         Once::Ran(orders) => println!("reported {orders} orders"),
+        Once::Paused => println!("an operator has paused the job"),
         _ => println!("done already"),
     }
     lock.shutdown().await;

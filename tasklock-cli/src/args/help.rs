@@ -13,7 +13,7 @@ Environment:
   in TASKLOCK_TOKEN, and the tick of its job in TASKLOCK_TICK.";
 
 const STATUSES: [(u8, &str); 8] = [
-    (1, "`who`, `break` or `forget` found nothing, or a check found a problem"),
+    (1, "the command found nothing to show or change, or a check found a problem"),
     (64, "the arguments or settings are wrong"),
     (69, "the store failed, or did not answer"),
     (75, "the lock was held"),

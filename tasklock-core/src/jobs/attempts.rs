@@ -66,14 +66,15 @@ impl<E> Failed<E> {
 /// A failed attempt: `Ok` holds the job's error, and `Err` its panic payload.
 pub(super) type AttemptFailure<E> = Failed<Result<E, Box<dyn Any + Send>>>;
 
-/// Calls `job` until it succeeds, at most `retries` more times. No attempt begins after `end`, or after an interrupted
-/// one. During each backoff, `note` stores the number of failed attempts.
-pub(super) async fn attempt<T, E, F: Future<Output = Result<T, Failed<E>>>, N: Future>(
+/// Calls `job` until it succeeds, at most `retries` more times. No attempt begins after `end`, after an interrupted
+/// one, or if the job `is_paused`. During each backoff, `note` stores the number of failed attempts.
+pub(super) async fn attempt<T, E, F: Future<Output = Result<T, Failed<E>>>, N: Future, P: Future<Output = bool>>(
     job: &mut impl FnMut() -> F,
     retries: u32,
     end: impl Future<Output = ()>,
     warn: Warn<'_>,
     note: impl Fn(u32) -> N + Sync,
+    is_paused: impl Fn() -> P + Sync,
 ) -> Result<T, AttemptFailure<E>> {
     let mut end = pin!(end);
     let mut failures = 0;
@@ -93,8 +94,12 @@ pub(super) async fn attempt<T, E, F: Future<Output = Result<T, Failed<E>>>, N: F
         let backoff = async {
             warn(text);
             join!(sleep(backoff), async { _ = note(failures).await });
+            is_paused().await
         };
-        select! { biased; () = &mut end => return Err(failure), () = backoff => {} }
+        let is_over = select! { biased; () = &mut end => true, is_paused = backoff => is_paused };
+        if is_over {
+            return Err(failure);
+        }
     }
 }
 

@@ -1,16 +1,15 @@
 //! [`Follower`]: the loop that runs the ticks of a schedule in order.
 
+mod beginning;
+
 use std::{
     collections::HashMap,
     convert::Infallible,
     future::{Future, pending},
     mem::{Discriminant, discriminant},
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    sync::{Arc, Mutex, atomic::AtomicBool},
+    time::{Duration, SystemTime},
 };
 
 use tokio::{
@@ -23,16 +22,12 @@ use super::{
     attempts::Failed,
     cron::Cron,
     events::{log, report},
-    job::Job,
     job_status::FailureCause,
-    last_seen::LastSeen,
     once::OnceKey,
     retry_rule::{RetryRule, has_started_offline},
-    run::{Once, Rules, Run, RunContext, Undone, may_repeat, may_resume},
+    run::{Once, Rules, Run, RunContext, Trigger, Undone, may_repeat},
     schedule_event::ScheduleEvent,
-    status::Status,
-    tick::{number_of, utc},
-    ticks::Ticks,
+    tick::number_of,
     warning::Warning,
 };
 use crate::{ending::LossReason, error::LockError, locker::current::current, mutex::lock, retry::ERROR_PAUSES};
@@ -62,25 +57,18 @@ pub(super) struct Follower<'a> {
     rules: Rules,
     /// The delay of `jitter`.
     delay: Duration,
+    /// The wall clock at the start, as the store has it.
+    started: u64,
     warned: Mutex<HashMap<Discriminant<Warning>, Instant>>,
     /// Whether the store has returned the job's ticks. A later permanent error is then no sign of a wrong set-up.
     has_read: AtomicBool,
 }
 
-/// Where a schedule begins.
-struct Beginning {
-    tick: Option<SystemTime>,
-    /// Whether the store counts as having worked. If it does, a permanent error at that tick is retried instead of being
-    /// treated as a wrong set-up.
-    has_worked: bool,
-    /// Whether the tick is before the start, and only runs because an earlier run of it has not ended.
-    resumes: bool,
-}
-
 impl<'a> Follower<'a> {
     pub(super) fn new(plan: &'a Plan, stop: &'a CancellationToken) -> Result<Self, LockError> {
         let (rules, delay) = plan.job.checked()?;
-        Ok(Follower { plan, stop, rules, delay, warned: Mutex::default(), has_read: AtomicBool::new(false) })
+        let started = number_of((plan.clock)()).unwrap_or(0);
+        Ok(Follower { plan, stop, rules, delay, started, warned: Mutex::default(), has_read: AtomicBool::new(false) })
     }
 
     pub(super) async fn follow<F: Future<Output = Result<(), Failed<()>>>>(
@@ -96,21 +84,32 @@ impl<'a> Follower<'a> {
         let resumed = first.tick.filter(|_| first.resumes);
         let mut failures = 0;
         let mut losses = 0;
+        let mut was_too_late = false;
         while let Some(tick) = next {
             let tick = select! { biased; () = self.stop.cancelled() => break, tick = self.when_due(tick) => tick };
+            // Never skip two ticks in a row under the lock. On a store that is slower than `max_delay`, none would run.
+            let may_skip = !was_too_late;
+            let is_too_late = || may_skip && self.first_in_time(tick, self.now()) > tick;
             let ended = select! {
                 biased;
-                ended = self.run(tick, has_worked, resumed == Some(tick), &mut job) => ended,
+                ended = self.run(tick, has_worked, resumed == Some(tick), &is_too_late, &mut job) => ended,
                 never = self.watch_later_ticks(tick) => match never {},
             };
+            was_too_late = matches!(ended, Ok(Once::RunningAt(_))) && is_too_late();
             self.report(&match ended {
                 Ok(Once::Ran(())) => ScheduleEvent::Ran(tick),
                 Ok(Once::Done) => ScheduleEvent::Done(tick),
+                Ok(Once::Paused) if losses > 0 => {
+                    ScheduleEvent::Failed { tick, error: "it is not repeated, because of a pause".to_owned() }
+                }
+                Ok(Once::Paused) => ScheduleEvent::Paused(tick),
                 Ok(Once::RunningAt(_)) => {
-                    // the retry policy has ended the wait, or the schedule stops
                     next = Some(tick);
                     has_worked = true;
-                    self.back_off(u32::MAX).await;
+                    if !was_too_late {
+                        // The retry policy has ended the wait, or the schedule stops.
+                        self.back_off(u32::MAX).await;
+                    }
                     continue;
                 }
                 Err(Undone::Job(failure)) => ScheduleEvent::Failed { tick, error: failure.text },
@@ -139,77 +138,12 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    async fn first_tick(&self) -> Result<Beginning, LockError> {
-        let Plan { cron, since, catch_up, .. } = self.plan;
-        let since = self.without_delay(*since);
-        let latest = cron.latest(since);
-        let missed = latest.filter(|_| *catch_up);
-        let next = cron.next_after(since.max(UNIX_EPOCH));
-        let at = |tick, has_worked| Beginning { tick, has_worked, resumes: false };
-        let needs_status = || !self.rules.at_most_once && next.is_some_and(|next| self.now() < next);
-        let mut failures = 0;
-        let warn = |text| self.warn(Warning::Other(text));
-        let (ticks, status) = loop {
-            let retries = if self.has_read.load(Relaxed) {
-                RetryRule::after_success(&warn)
-            } else {
-                RetryRule::at_start_of_service(self.plan.job.lock(), &warn)
-            };
-            match (retries.repeat(|| self.survey()).await, missed) {
-                (Ok(stored), _) => break stored,
-                (Err(error), _) if !error.is_retryable() => return Err(error),
-                (Err(_), None) if needs_status() => {}
-                (Err(_), None) => return Ok(at(next, self.has_read.load(Relaxed))),
-                (Err(error), Some(tick)) => self.report(&ScheduleEvent::Interrupted { tick, error }),
-            }
-            failures += 1;
-            self.back_off(failures).await;
-        };
-        let latest_done = ticks.latest_until(self.stored_now());
-        let Some(missed) = missed else {
-            let number = latest.and_then(|tick| number_of(tick).ok()).filter(|number| latest_done < Some(*number));
-            let interruptions = number.and_then(|number| status.interruptions_of_unfinished(number));
-            let resumes = !self.rules.at_most_once && interruptions.is_some_and(may_resume);
-            return Ok(Beginning { tick: if resumes { latest } else { next }, has_worked: true, resumes });
-        };
-        // After a change of the expression, its latest tick may lie before the last run.
-        if latest_done > number_of(missed).ok() {
-            log(self.plan.job.lock(), format!("not catching up on {}: a later tick is done", utc(missed)), false);
-            return Ok(at(next, true));
-        }
-        Ok(at(Some(missed), false))
-    }
-
-    /// Reads the completed ticks and the status. Reports a wrong clock or zone now, because the next tick may be a day
-    /// away. Replaces the stored schedule, if the job has one.
-    async fn survey(&self) -> Result<(Ticks, Status), LockError> {
-        let job = Job(self.plan.job.lock().clone());
-        let ticks = job.ticks().await?;
-        self.has_read.store(true, Relaxed);
-        if let Some(early) = ticks.early(self.stored_now()) {
-            self.warn(Warning::Early(early));
-        }
-        let replace_times = |status: &mut Status| {
-            self.rules.check_zone(status)?;
-            let here = self.rules.times.as_ref().filter(|_| status.times.is_some());
-            let other_times = here.and_then(|here| Some((here, status.set_times(Some(here), self.stored_now())?)));
-            let warning = other_times.map(|(here, stored)| Warning::Differs { here: here.clone(), stored });
-            Ok::<_, LockError>((status.clone(), warning))
-        };
-        let (status, warning) = match job.change_status(&LastSeen::default(), false, replace_times).await {
-            // A job can run without its history.
-            Err(error) if !error.is_retryable() => Default::default(),
-            outcome => outcome??,
-        };
-        warning.into_iter().for_each(|warning| self.warn(warning));
-        Ok((ticks, status))
-    }
-
     async fn run<F: Future<Output = Result<(), Failed<()>>>>(
         &self,
         tick: SystemTime,
         has_worked: bool,
         resumes: bool,
+        is_too_late: &(dyn Fn() -> bool + Sync),
         job: &mut impl FnMut(SystemTime) -> F,
     ) -> Result<Once<()>, Undone<Option<LockError>>> {
         let warn = |warning| self.warn(warning);
@@ -220,6 +154,9 @@ impl<'a> Follower<'a> {
             stop: self.stop,
             has_worked,
             resumes,
+            trigger: Trigger::Schedule { started: self.started },
+            due: tick + self.delay,
+            is_too_late,
             record_timeout: Duration::MAX,
         };
         let run = Run::new(self.plan.job.lock(), &self.rules, number_of(tick).map_err(LockError::from)?, context);
@@ -258,7 +195,9 @@ impl<'a> Follower<'a> {
         loop {
             let now = self.now();
             if now >= tick {
-                return self.in_time(tick, now);
+                let kept = self.first_in_time(tick, now);
+                self.report_left_out(tick, kept);
+                return kept;
             }
             // If the clock was set back, switch to the earlier tick. Otherwise, a clock that was a year ahead would
             // stop the job for a year. This is safe because the store knows which ticks are done.
@@ -273,14 +212,18 @@ impl<'a> Follower<'a> {
     }
 
     /// Returns the first tick from `tick` on that may still begin.
-    fn in_time(&self, tick: SystemTime, now: SystemTime) -> SystemTime {
+    fn first_in_time(&self, tick: SystemTime, now: SystemTime) -> SystemTime {
         let Plan { cron, max_delay, .. } = self.plan;
         let Some(limit) = now.checked_sub(*max_delay).filter(|limit| tick < *limit) else { return tick };
-        let kept = cron.next_after(limit).min(cron.latest(now)).unwrap_or(tick);
-        if let Some(last) = cron.latest(kept - Duration::from_secs(1)).filter(|last| *last >= tick) {
-            self.report(&ScheduleEvent::LeftOut { first: tick, last });
+        cron.next_after(limit).min(cron.latest(now)).unwrap_or(tick)
+    }
+
+    /// Reports the ticks from `first` on that are before `kept`, if there are any.
+    fn report_left_out(&self, first: SystemTime, kept: SystemTime) {
+        let last = (first < kept).then(|| self.plan.cron.latest(kept - Duration::from_secs(1))).flatten();
+        if let Some(last) = last.filter(|last| *last >= first) {
+            self.report(&ScheduleEvent::LeftOut { first, last });
         }
-        kept
     }
 
     /// Returns the time to compare ticks with: the wall clock minus the delay of `jitter`, which shifts the whole

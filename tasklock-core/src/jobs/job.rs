@@ -5,20 +5,22 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use futures_util::future::try_join_all;
+use futures_util::future::{try_join, try_join_all};
 
 use super::{
     attempts::Verdict,
     job_index::JobIndex,
-    job_status::{JobRun, JobSchedule, JobStatus},
+    job_status::{JobRun, JobStatus},
     last_seen::LastSeen,
-    status::{Progress, Start, Status, Times},
-    tick::{number_of, time_of},
+    pause_record::PauseRecord,
+    status::{Progress, Start, Status},
+    tick::{number_of, stored_now, time_of},
     ticks::{Record, Ticks},
+    timetable::Timetable,
 };
 use crate::{
     backend::value_store::When,
-    error::LockError,
+    error::{InvalidOption, LockError},
     holder::Owner,
     key::name::{IntoKey, Key},
     kinds::{keyed::KeyLock, value::LockValue},
@@ -32,7 +34,7 @@ const CONCURRENT_READS: usize = 32;
 /// Each of an owner's three names is truncated to this many characters, so that all fit into one stored value.
 const MAX_NAME: usize = 256;
 
-/// The history of a job that runs by [`Locker::once`] or on a schedule. Made by [`Locker::job`].
+/// The history and the pause of a job that runs by [`Locker::once`] or on a schedule. Made by [`Locker::job`].
 ///
 /// # Examples
 ///
@@ -56,7 +58,7 @@ const MAX_NAME: usize = 256;
 pub struct Job(pub(super) KeyLock);
 
 impl Locker {
-    /// Returns the history of the job `key`: when it was last done, and by which process.
+    /// Returns the job `key`, to read its history or to pause it.
     pub fn job(&self, key: impl IntoKey) -> Job {
         Job(self.key(key))
     }
@@ -75,7 +77,8 @@ impl Locker {
         self.list_jobs(begins_with, |job| async move { job.last_run().await }).await
     }
 
-    /// As [`jobs`](Locker::jobs), with the whole status of each job. A job appears when its first run begins.
+    /// As [`jobs`](Locker::jobs), with the whole status of each job. A job appears when its first run or its
+    /// schedule begins, or when it is paused.
     ///
     /// # Errors
     ///
@@ -121,7 +124,8 @@ impl Job {
         self.run_of(self.ticks().await?.latest()).await
     }
 
-    /// Returns the last run, the run in progress, the last failure and the schedule, or `None` if no run has begun.
+    /// Returns the last run, the run in progress, the last failure, the schedule and the pause. Returns `None` if the store
+    /// does not know the job.
     ///
     /// # Errors
     ///
@@ -131,7 +135,7 @@ impl Job {
     ///
     /// This call only reads, and can be dropped at any time.
     pub async fn status(&self) -> Result<Option<JobStatus>, LockError> {
-        let mut status = self.stored_status().await?;
+        let (mut status, pauses) = try_join(self.stored_status(), self.pauses()).await?;
         let mut is_running = true;
         if status.running.is_some() && self.0.locker()?.inspect(self.0.wanted()?.0).await?.is_free() {
             // The lock is free, but the run may have ended normally since the first read, so read again.
@@ -140,8 +144,13 @@ impl Job {
         }
         let ticks = self.ticks().await?;
         let last_run = self.run_of(ticks.latest()).await?;
+        // A version that stores no past runs must not seem to have stored one.
+        let has_past = !status.past.is_empty();
         status.settle(ticks.latest(), is_running);
-        let schedule = schedule_of(&status, &ticks);
+        let runs = status.past.iter().filter(|_| has_past).cloned().collect();
+        let schedule = Timetable { status: &status, ticks: &ticks, pauses: &pauses, now: stored_now() }.schedule();
+        let usual_gap = ticks.usual_gap(|moment| pauses.end_of_range(moment).is_some()).filter(|_| schedule.is_none());
+        let pause = pauses.present().cloned();
         let Status { running, progress, failure, .. } = status;
         let Progress { period, failed_attempts } = if running.is_some() { progress } else { Progress::default() };
         let period = (period > 0).then(|| Duration::from_millis(period));
@@ -152,7 +161,8 @@ impl Job {
             failure.as_ref().is_some_and(|it| it.is_last) || last_run.as_ref().is_some_and(is_only_in_details);
         let running = running.map(Into::into);
         let last_failure = failure.map(Into::into);
-        let is_known = last_run.is_some() || running.is_some() || last_failure.is_some();
+        let has_run = last_run.is_some() || running.is_some() || last_failure.is_some();
+        let is_known = has_run || schedule.is_some() || pause.is_some();
         Ok(is_known.then_some(JobStatus {
             last_run,
             running,
@@ -161,6 +171,10 @@ impl Job {
             last_failure,
             is_failing,
             schedule,
+            pause,
+            unpaused: pauses.last_end().map(time_of),
+            runs,
+            usual_gap: usual_gap.map(Duration::from_millis),
         }))
     }
 
@@ -192,53 +206,37 @@ impl Job {
         Ok(was_done)
     }
 
-    /// Deletes all that the store knows about this job. Returns whether the job had a record of ticks.
+    /// Deletes all that the store knows about this job. Returns whether the job had a record of ticks, or a schedule.
     ///
     /// # Errors
     ///
-    /// As [`LockValue::delete_if`].
+    /// [`LockError::InvalidOption`] if the job is paused, because it would start again. As [`LockValue::delete_if`].
     ///
     /// # Cancel safety
     ///
     /// If this future is dropped, a part of the history may remain. Repeat the call.
     pub async fn forget_all(&self) -> Result<bool, LockError> {
+        let pause_value = self.pause_value()?;
+        let (pauses, status) = try_join(pause_value.get(), self.stored_status()).await?;
+        if pauses.as_deref().is_some_and(|text| PauseRecord::read(text).present().is_some()) {
+            let name = self.0.wanted()?.0.name();
+            return Err(InvalidOption::new("key", name, "the job is paused: unpause it before you forget it").into());
+        }
         // Read first: if the deletion is sent twice, its reply may say that there was nothing to delete.
         let had_ticks = self.ticks().await?.exist() | self.record()?.0.delete_if(When::Always).await?;
         let history = async {
             // Remove the index entry first, so that a concurrent run cannot leave details that the index does not list.
             self.index()?.remove(self.0.wanted()?.0.name()).await?;
             self.details()?.delete_if(When::Always).await?;
+            if let Some(ended) = pauses {
+                pause_value.delete_if(When::Equal(ended)).await?;
+            }
             self.value("status")?.delete_if(When::Always).await
         };
         history
             .await
             .map_err(|error| error.in_doubt("the ticks were forgotten, but part of the history may remain"))?;
-        Ok(had_ticks)
-    }
-
-    /// Stores the start of a run, unless `check` finds an obstacle in the status. Returns the previously stored schedule if
-    /// it differs from `times`.
-    pub(super) async fn note_start<Obstacle>(
-        &self,
-        seen: &LastSeen,
-        start: &Start,
-        ticks: &Ticks,
-        times: Option<&Times>,
-        period: Option<Duration>,
-        check: impl Fn(&Status) -> Result<(), Obstacle> + Send + Sync,
-    ) -> Result<Result<Option<Times>, Obstacle>, LockError> {
-        // A status may remain from a deleted job, so a missing record of ticks also marks the job as new.
-        let is_new = !ticks.exist();
-        self.change_status(seen, is_new, |status| {
-            // After a lost reply, the status has this start already.
-            if status.running.as_ref().is_none_or(|running| running.run != start.run) {
-                check(status)?;
-            }
-            status.begin(start, ticks.latest());
-            status.progress.period = period.map_or(0, |period| u64::try_from(period.as_millis()).unwrap_or(u64::MAX));
-            Ok(status.set_times(times, start.began))
-        })
-        .await
+        Ok(had_ticks || status.times.is_some())
     }
 
     pub(super) async fn note_failed_attempts(
@@ -268,9 +266,12 @@ impl Job {
         self.change_status(seen, false, |status| status.end(start, ended, cause)).await
     }
 
-    /// Removes the start of a run whose job does not begin.
     pub(super) async fn withdraw(&self, seen: &LastSeen, start: &Start) -> Result<(), LockError> {
-        self.change_status(seen, false, |status| _ = status.running.take_if(|running| running.run == start.run)).await
+        self.change_status(seen, false, |status| status.withdraw(start)).await
+    }
+
+    pub(super) async fn add_to_index(&self) -> Result<(), LockError> {
+        self.index()?.add(self.0.wanted()?.0.name()).await
     }
 
     /// Updates the status in a compare-and-swap loop. `change` must be idempotent, because a write may succeed and
@@ -293,7 +294,7 @@ impl Job {
                 return Ok(result);
             }
             if is_new || text.is_none() {
-                self.index()?.add(self.0.wanted()?.0.name()).await?;
+                self.add_to_index().await?;
             }
             let changed = status.to_string();
             if value.set_if(text.map_or(When::Absent, When::Equal), &changed, Ttl::Never).await? {
@@ -305,11 +306,10 @@ impl Job {
 
     /// Stores the details of a run that has just ended, unless a later tick is done.
     pub(super) async fn describe(&self, tick: u64, ended: u64, took: Duration, failed: bool) -> Result<(), LockError> {
-        let (key, options) = self.0.wanted()?;
         let details = self.details()?;
-        let text = write(tick, ended, took, failed, &options.owner);
+        let text = write(tick, ended, took, failed, &self.0.wanted()?.1.owner);
         match details.get().await?.as_deref().and_then(JobRun::read) {
-            None => self.index()?.add(key.name()).await?,
+            None => self.add_to_index().await?,
             Some(later) if later.tick > time_of(tick) && self.ticks().await?.latest() != Some(tick) => return Ok(()),
             Some(_) => {}
         }
@@ -318,6 +318,14 @@ impl Job {
 
     pub(super) async fn stored_status(&self) -> Result<Status, LockError> {
         Ok(Status::read(&self.value("status")?.get().await?.unwrap_or_default()))
+    }
+
+    pub(super) async fn pauses(&self) -> Result<PauseRecord, LockError> {
+        Ok(PauseRecord::read(&self.pause_value()?.get().await?.unwrap_or_default()))
+    }
+
+    pub(super) fn pause_value(&self) -> Result<LockValue, LockError> {
+        self.value("pause")
     }
 
     pub(super) async fn ticks(&self) -> Result<Ticks, LockError> {
@@ -341,27 +349,6 @@ impl Job {
         let (key, options) = self.0.wanted()?;
         Ok(LockValue::at(self.0.locker()?, key.part(part)).waiting_as(options, self.0.part()))
     }
-}
-
-fn schedule_of(status: &Status, ticks: &Ticks) -> Option<JobSchedule> {
-    let (times, since) = status.times.as_ref()?;
-    // Ignore ticks in the future: they ran too early, and would hide that a schedule has stopped.
-    let now = number_of(SystemTime::now()).unwrap_or(0);
-    let starts = status.running.iter().chain(status.failure.iter().map(|failure| &failure.start));
-    let last =
-        starts.map(|start| start.tick).chain([*since]).filter(|time| *time <= now).max().max(ticks.latest_until(now));
-    let next_due = last.and_then(|last| next_due(times, time_of(last)));
-    Some(JobSchedule { expression: times.expression.clone(), zone: times.zone.clone(), next_due })
-}
-
-#[cfg(feature = "cron")]
-fn next_due(times: &Times, last: SystemTime) -> Option<SystemTime> {
-    super::cron::Cron::of(times)?.next_after(last)?.checked_add(Duration::from_millis(times.delay))
-}
-
-#[cfg(not(feature = "cron"))]
-fn next_due(_: &Times, _: SystemTime) -> Option<SystemTime> {
-    None
 }
 
 /// Serializes the details of a run. The format is frozen: one field per line, with times in ms. Later versions may add
@@ -389,7 +376,7 @@ impl JobRun {
     }
 }
 
-/// Parses `text` as the status, the details and the ticks of a job. Checks that the status and the details survive a
+/// Parses `text` as the status, the pauses, the details and the ticks of a job. Checks that the first three survive a
 /// round trip.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(text: &str) {
@@ -397,7 +384,10 @@ pub fn fuzz(text: &str) {
     let mut status = Status::read(&Status::read(text).to_string());
     assert_eq!(Status::read(&status.to_string()), status);
     let ticks = Ticks::read(Some(text.to_owned()));
-    _ = schedule_of(&status, &ticks);
+    let pauses = PauseRecord::read(&PauseRecord::read(text).to_string());
+    assert_eq!(PauseRecord::read(&pauses.to_string()), pauses);
+    _ = Timetable { status: &status, ticks: &ticks, pauses: &pauses, now: stored_now() }.schedule();
+    _ = ticks.usual_gap(|_| false);
     status.settle(ticks.latest(), false);
     _ = status.failure.map(super::job_status::JobFailure::from);
 

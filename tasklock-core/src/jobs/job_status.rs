@@ -21,10 +21,47 @@ pub struct JobStatus {
     pub failed_attempts: u32,
     /// The last run that has failed, even if later runs have succeeded.
     pub last_failure: Option<JobFailure>,
-    /// Whether the most recently finished run failed.
+    /// Whether the most recently finished run failed. The repeat of an earlier tick does not end the failure of a later one.
     pub is_failing: bool,
-    /// The schedule of the last run, if that run had a cron expression.
+    /// The cron schedule, if the job has one.
     pub schedule: Option<JobSchedule>,
+    /// The present pause.
+    pub pause: Option<JobPause>,
+    /// The end of the last pause, by the operator's clock.
+    pub unpaused: Option<SystemTime>,
+    /// The latest runs, oldest first: ten, unless very long names leave no room. A run by a version before 0.4.0 empties the
+    /// list.
+    pub runs: Vec<PastRun>,
+    /// For a job without a schedule whose ticks have come regularly: the longest usual time between two of them.
+    pub usual_gap: Option<Duration>,
+}
+
+/// The present pause of a job. Made by [`Job::pause`](crate::locks::Job::pause).
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct JobPause {
+    /// The start of the pause, by the operator's clock.
+    pub since: SystemTime,
+    /// The name of the process that has paused the job last.
+    pub by: String,
+    /// The operator's note, up to 200 bytes.
+    pub note: String,
+}
+
+/// One of the latest runs of a job.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct PastRun {
+    /// The moment at which the job was due.
+    pub tick: SystemTime,
+    /// The start, by the clock of its process.
+    pub began: SystemTime,
+    /// The time from the start to the end, if the run has reported its end.
+    pub took: Option<Duration>,
+    /// How the run has ended, or `None` while it is in progress.
+    pub outcome: Option<Result<(), FailureCause>>,
+    /// The name of the process, up to 64 bytes.
+    pub owner_name: String,
 }
 
 /// The run of a job for its latest tick that is done.
@@ -98,10 +135,10 @@ pub struct JobSchedule {
     pub expression: String,
     /// The name of the time zone, or `local` if the zone of the machine has no name.
     pub zone: String,
-    /// When the first tick after the last run is due, with the delay of `jitter`. If this time is long past, the job
-    /// has missed a tick.
+    /// When the first tick after the last run and outside all pauses is due, with the delay of `jitter`. If this time is
+    /// long past, the job has missed a tick.
     ///
-    /// `None` without the feature `cron`, or if this machine does not know the zone.
+    /// `None` if that awaits the end of a pause, without the feature `cron`, or if this machine does not know the zone.
     pub next_due: Option<SystemTime>,
 }
 

@@ -10,7 +10,10 @@
 //! | `retry_rule` | whether a call is retried after an outage or a permanent error |
 //! | `term` | the time in which a process leads, or owns a shard |
 //! | `ticks` | the record of the ticks that are done: the only value that decides whether a tick is done |
-//! | `job`, `status`, `job_index` | the history, which also shows an unfinished or a failed tick |
+//! | `job`, `status`, `past_runs`, `job_index` | the history, which also shows an unfinished or a failed tick |
+//! | `timetable` | which tick of the stored schedule is open, and which runs may replace that schedule |
+//! | `operator`, `pause_record` | how operators pause a job, and the value that runs read |
+//! | `fields` | the lines of the status and of the pauses |
 //! | `tick`, `cron`, `expression` | when a job is due |
 //!
 //! Any call to the store may be lost, repeated or late. `tests/tests/behaviour/sweep` tries each fault at each call.
@@ -21,6 +24,7 @@ pub(crate) mod cron;
 mod events;
 #[cfg(feature = "cron")]
 mod expression;
+mod fields;
 #[cfg(feature = "cron")]
 mod follower;
 pub(crate) mod job;
@@ -30,6 +34,9 @@ mod last_seen;
 pub(crate) mod leader;
 pub(crate) mod no_result;
 pub(crate) mod once;
+pub(crate) mod operator;
+mod past_runs;
+mod pause_record;
 pub(crate) mod retry_rule;
 pub(crate) mod run;
 #[cfg(feature = "cron")]
@@ -41,4 +48,5 @@ pub(crate) mod status;
 pub(crate) mod term;
 pub(crate) mod tick;
 pub(crate) mod ticks;
+mod timetable;
 mod warning;

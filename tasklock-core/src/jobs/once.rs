@@ -14,9 +14,9 @@ use super::{
     job::Job,
     job_status::FailureCause,
     no_result::NoResult,
-    retry_rule::{REJECTION_TIMEOUT, RetryRule, Warn},
-    run::{Once, Rules, Run, RunContext, Undone},
-    tick::{Nearness, Tick, delay_of, time_of},
+    retry_rule::{REJECTION_TIMEOUT, RetryRule},
+    run::{Once, Rules, Run, RunContext, Trigger, Undone},
+    tick::{Nearness, Tick, delay_of, time_of, wall_clock},
     warning::Warning,
 };
 use crate::{
@@ -58,6 +58,7 @@ use crate::{
 ///     match lock.once("clean-up", HOUR).run_result(clean_up).await? {
 ///         Once::Ran(result) => println!("{result}"), // once in each hour
 ///         Once::Done => println!("done already"),
+///         Once::Paused => println!("an operator has paused it"),
 ///         Once::RunningAt(_) => unreachable!("only after `no_wait`, or with a limit for the wait"),
 ///     }
 /// }
@@ -85,6 +86,22 @@ pub struct OnceKey {
     /// much later.
     nearness: Nearness,
     rules: Rules,
+}
+
+/// How a call of a job ends early, warns and retries. Only the CLI changes the defaults.
+#[allow(missing_debug_implementations)]
+pub struct CallSettings<'a> {
+    /// No retry begins after this token is cancelled.
+    pub stop: CancellationToken,
+    /// Receives each warning, in addition to the log.
+    pub warn: &'a (dyn Fn(String) + Sync),
+    /// Receives the length of each backoff after another run's failure.
+    pub on_backoff: &'a (dyn Fn(Duration) + Sync),
+    /// Applies to outages, and to a job that a lost lock has interrupted.
+    pub retries: Option<RetryRule<'a>>,
+    /// Whether the tick comes from the job's cron expression and the time of the start. A late start then never runs a
+    /// tick that was due in a pause.
+    pub is_from_crontab: bool,
 }
 
 /// A job that is tried again after an error. Made by [`OnceKey::retries`].
@@ -220,18 +237,20 @@ impl OnceKey {
             let job = job();
             async move { job.await.map_err(|error| Failed::new(error, FailureCause::Error)) }
         };
-        self.call_with(CancellationToken::new(), &drop, &drop, None, job)
+        let stop = CancellationToken::new();
+        self.call_with(
+            CallSettings { stop, warn: &drop, on_backoff: &drop, retries: None, is_from_crontab: false },
+            job,
+        )
     }
 
     fn call_with<T, E: From<LockError>, F: Future<Output = Result<T, Failed<E>>>>(
         &self,
-        stop: CancellationToken,
-        warn: Warn<'_>,
-        on_backoff: &(dyn Fn(Duration) + Sync),
-        retries: Option<RetryRule<'_>>,
+        CallSettings { stop, warn, on_backoff, retries, is_from_crontab }: CallSettings<'_>,
         job: impl FnMut() -> F,
     ) -> impl Future<Output = Result<Once<T>, E>> {
         let tick = self.tick.number();
+        let called = wall_clock();
         async move {
             let (rules, delay) = self.checked()?;
             if self.nearness == Nearness::Now {
@@ -247,7 +266,13 @@ impl OnceKey {
                 warn(warning.to_string());
             };
             let retries = retries.unwrap_or_else(RetryRule::fail_fast);
+            let tick = tick.map_err(LockError::from)?;
+            let rest_of_delay = self.tick.rest_of(delay);
             let context = RunContext {
+                trigger: if is_from_crontab { Trigger::Crontab } else { Trigger::Call },
+                // Judge other calls by their own time, so that an operator can repeat a tick after its pause.
+                due: if is_from_crontab { time_of(tick) + delay } else { called + rest_of_delay },
+                is_too_late: &|| false,
                 clock: &wall_clock,
                 warn: &warn,
                 on_backoff,
@@ -256,8 +281,8 @@ impl OnceKey {
                 resumes: false,
                 record_timeout: REJECTION_TIMEOUT.max(retries.outage_left()),
             };
-            let run = Run::new(&self.lock, &rules, tick.map_err(LockError::from)?, context);
-            Box::pin(run.perform(self.tick.rest_of(delay), retries, job)).await.map_err(|undone| match undone {
+            let run = Run::new(&self.lock, &rules, tick, context);
+            Box::pin(run.perform(rest_of_delay, retries, job)).await.map_err(|undone| match undone {
                 Undone::Job(failure) => failure.error.unwrap_or_else(|panic| resume_unwind(panic)),
                 Undone::Lock(error) | Undone::Skipped(error) => error.into(),
             })
@@ -341,9 +366,6 @@ impl RetriedOnce {
 /// Runs a job for `tasklock once`, which also supplies a cron expression, a callback for warnings, and the child's exit
 /// status.
 ///
-/// `retries` applies to outages, and to a job that a lost lock has interrupted. No retry begins after `stop` is
-/// cancelled.
-///
 /// # Errors
 ///
 /// As [`RetriedOnce::run_result`].
@@ -351,25 +373,13 @@ impl RetriedOnce {
 pub async fn run_once<E: From<LockError>, F: Future<Output = Result<(), Failed<E>>>>(
     RetriedOnce(mut once): RetriedOnce,
     cron: Option<super::cron::Cron>,
-    stop: CancellationToken,
-    warn: Warn<'_>,
-    on_backoff: &(dyn Fn(Duration) + Sync),
-    retries: RetryRule<'_>,
+    settings: CallSettings<'_>,
     job: impl FnMut() -> F,
 ) -> Result<Once<()>, E> {
     if let Some(cron) = cron {
         once.rules.set_cron(cron);
     }
-    once.call_with(stop, warn, on_backoff, Some(retries), job).await
-}
-
-/// Returns the time by which a run dates failures. In a seeded test, it follows the paused clock.
-fn wall_clock() -> SystemTime {
-    #[cfg(feature = "testing")]
-    if let Some(now) = crate::replay::wall_clock() {
-        return now;
-    }
-    SystemTime::now()
+    once.call_with(settings, job).await
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@
 //! |---|---|
 //! | read the ticks | a caller whose tick is done needs no lock |
 //! | acquire | |
-//! | read the ticks | the previous holder may have done this tick |
+//! | read the ticks and the pauses, concurrently | the previous holder may have done this tick; an operator may have paused the job |
 //! | read and write the status | shows the run, and keeps the last failure |
 //! | write the ticks | records the tick |
 //! | write the status | shows the end |
@@ -111,6 +111,8 @@ pub enum Once<T> {
     Done,
     /// Another process runs the job, and this call does not wait for it any longer.
     RunningAt(Option<Holder>),
+    /// The job has not run, because an operator has [paused](crate::locks::Job::pause) it. The tick is not done.
+    Paused,
 }
 
 /// Why a call has not done its tick.
@@ -151,6 +153,19 @@ impl Rules {
     }
 }
 
+/// What has started a run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Trigger {
+    /// A schedule, whose instance has started at this time.
+    #[cfg_attr(not(feature = "cron"), allow(dead_code))]
+    Schedule { started: u64 },
+    /// `tasklock once --cron`, which finds its own tick.
+    #[cfg_attr(not(feature = "cron"), allow(dead_code))]
+    Crontab,
+    /// Any other call of `once`. It may repeat an earlier tick.
+    Call,
+}
+
 /// The context that `once` or a schedule passes to a run.
 pub(super) struct RunContext<'a> {
     pub(super) clock: &'a (dyn Fn() -> SystemTime + Sync),
@@ -161,8 +176,13 @@ pub(super) struct RunContext<'a> {
     pub(super) stop: &'a CancellationToken,
     /// Whether the store has worked before this call.
     pub(super) has_worked: bool,
-    /// Whether this call exists only because an earlier run of its tick has not ended.
+    /// Whether the tick is from before the start of this instance, and runs only because no run of it has come to its end.
     pub(super) resumes: bool,
+    pub(super) trigger: Trigger,
+    /// When this call is due, with the delay of `jitter`. It does not run if a pause has covered that moment.
+    pub(super) due: SystemTime,
+    /// Whether the tick has become too late while this call waited. The result is then [`Once::RunningAt`].
+    pub(super) is_too_late: &'a (dyn Fn() -> bool + Sync),
     /// How long to retry recording a tick during an outage.
     pub(super) record_timeout: Duration,
 }
@@ -195,6 +215,7 @@ enum Obstacle {
     /// The job may be what ends its process.
     Interruptions(LockError),
     Zone(InvalidOption),
+    TooLate,
 }
 
 /// The state of a run. A [`Write`] says whether this run may already have *claimed* the tick: recorded it before the
@@ -305,6 +326,7 @@ impl<'a> Run<'a> {
             Ok(Once::Ran(_)) => JobOutcome::Ran,
             Ok(Once::Done) => JobOutcome::Done,
             Ok(Once::RunningAt(_)) => JobOutcome::Running,
+            Ok(Once::Paused) => JobOutcome::Paused,
             Err(_) => JobOutcome::Failed,
         });
         ending
@@ -313,8 +335,8 @@ impl<'a> Run<'a> {
     // ── Under the lock ──────────────────────────────────────────────────────────────────────────────────────────────
 
     async fn check<T, E>(&self, guard: Guard, claim: Write) -> RunPhase<T, E> {
-        let ticks = match while_held(guard.lease(), self.read_or_create(claim)).await {
-            Ok(ticks) => ticks,
+        let (ticks, pauses) = match while_held(guard.lease(), self.read_or_create(claim)).await {
+            Ok(read) => read,
             Err(error) => return self.leave(guard, self.after_error(error, claim)).await,
         };
         self.seen_ticks.set(ticks.text());
@@ -325,11 +347,18 @@ impl<'a> Run<'a> {
         {
             return self.leave(guard, RunPhase::Ended(ending)).await;
         }
+        if pauses.forbids(number_of(self.context.due).unwrap_or(0), self.clock()) {
+            if !ticks.exist() {
+                // The record is new, and the run that creates it must list the job.
+                _ = while_held(guard.lease(), self.job.add_to_index()).await;
+            }
+            return self.leave(guard, RunPhase::Ended(self.ending_in_pause(claim))).await;
+        }
         // The shutdown may have begun during the wait for the lock.
         if claim == Write::NotSent && self.would_be_lost_in_drain(guard.driver()) {
             return self.leave(guard, RunPhase::Setback(LockError::ShutDown, claim)).await;
         }
-        let next = match while_held(guard.lease(), self.note_start(&ticks, claim)).await {
+        let next = match while_held(guard.lease(), self.note_start(&ticks, &pauses, claim)).await {
             Ok(Ok(start)) if self.rules.at_most_once => return RunPhase::Claiming(guard, start, claim),
             Ok(Ok(start)) => return RunPhase::Running(guard, start),
             Ok(Err(Obstacle::FreshFailure { run, backoff })) => {
@@ -337,6 +366,7 @@ impl<'a> Run<'a> {
                 RunPhase::Backoff(backoff)
             }
             Ok(Err(Obstacle::Interruptions(error))) => RunPhase::Ended(Err(Undone::Skipped(error))),
+            Ok(Err(Obstacle::TooLate)) => RunPhase::Ended(Ok(Once::RunningAt(None))),
             Ok(Err(Obstacle::Zone(wrong))) => RunPhase::Ended(Err(Undone::Lock(wrong.into()))),
             Err(error) => self.after_error(error, claim),
         };
@@ -379,8 +409,10 @@ impl<'a> Run<'a> {
         };
         let warn = |text| self.warn(text);
         let note = |failures| Box::pin(self.note_failed_attempts(&start, failures));
+        let is_paused = || Box::pin(self.is_paused());
         let mut result = None;
-        let attempts = async { result = Some(attempt(job, self.rules.retries, no_more_retries, &warn, note).await) };
+        let attempts =
+            async { result = Some(attempt(job, self.rules.retries, no_more_retries, &warn, note, is_paused).await) };
         let held = {
             let _running = RunningJob::new(guard.driver());
             running::run(Held::Borrowed(&guard), self.lock.body_options(), |_: Lease| attempts).await

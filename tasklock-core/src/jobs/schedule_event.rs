@@ -17,8 +17,10 @@ pub enum ScheduleEvent {
     Ran(SystemTime),
     /// The tick was already done, so this process did not run the job.
     Done(SystemTime),
-    /// The job returned an error, panicked, reached its time limit, or was interrupted too often. This process
-    /// continues with the next tick.
+    /// The job is paused, or this tick was due in a pause. This process continues with the next tick.
+    Paused(SystemTime),
+    /// The job returned an error, panicked, reached its time limit, was stopped, or was interrupted too often. This
+    /// process continues with the next tick.
     #[non_exhaustive]
     Failed {
         /// The tick of the run.
@@ -35,7 +37,7 @@ pub enum ScheduleEvent {
         error: LockError,
     },
     /// This process leaves out some ticks, because they are later than [`max_delay`](crate::locks::Schedule::max_delay)
-    /// allows.
+    /// allows, or because no instance has begun them before this process started.
     #[non_exhaustive]
     LeftOut {
         /// The first tick that is left out.
@@ -65,7 +67,7 @@ impl ScheduleEvent {
     /// Returns whether an operator should know of this event.
     #[must_use]
     pub fn is_problem(&self) -> bool {
-        !matches!(self, ScheduleEvent::Next(_) | ScheduleEvent::Ran(_) | ScheduleEvent::Done(_))
+        !matches!(self, Self::Next(_) | Self::Ran(_) | Self::Done(_) | Self::Paused(_))
     }
 }
 
@@ -76,6 +78,7 @@ impl fmt::Display for ScheduleEvent {
             ScheduleEvent::Next(tick) => write!(f, "the next tick is {}", utc(*tick)),
             ScheduleEvent::Ran(tick) => write!(f, "ran the job for {}", utc(*tick)),
             ScheduleEvent::Done(tick) => write!(f, "the job for {} is already done", utc(*tick)),
+            ScheduleEvent::Paused(tick) => write!(f, "skipping the tick {}, because of a pause", utc(*tick)),
             ScheduleEvent::Failed { tick, error } => write!(f, "the job for {} failed: {}", utc(*tick), Escaped(error)),
             ScheduleEvent::Interrupted { tick, error } => {
                 write!(f, "the job for {} will be retried: {}", utc(*tick), Escaped(error))

@@ -1,22 +1,21 @@
-//! [`Status`]: the run in progress, the last failure and the schedule of a job, as one value at the store.
+//! [`Status`]: the run in progress, the last failure, the schedule and the latest runs of a job, as one value at the store.
 //!
-//! The format is frozen. Each line has a kind and its fields, with tabs between them and times in ms. Readers ignore
-//! unknown lines, and extra fields. A stored job may have no status, and then shows only in the record of ticks.
+//! The format is frozen, and consists of [lines](super::fields). A stored job may have no status, and then shows only in the
+//! record of ticks.
 
-use std::{
-    fmt,
-    str::{FromStr, Split},
-};
+use std::{fmt, time::Duration};
 
 use super::{
-    job_status::{FailureCause, JobFailure, JobStart},
+    fields::{Fields, field},
+    job_status::{FailureCause, JobFailure, JobStart, PastRun},
+    past_runs::PastRuns,
     tick::time_of,
 };
 use crate::holder::Owner;
 
-/// Each name is truncated to this many bytes, so that six names and an expression fit into one stored value.
-const MAX_NAME: usize = 200;
 const MAX_EXPRESSION: usize = 2000;
+/// A tick that is further ahead than this, in ms, comes from a wrong clock. The tick of a local day is ahead by less.
+const FAR_AHEAD: u64 = 24 * 3_600_000;
 
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct Status {
@@ -27,6 +26,7 @@ pub(super) struct Status {
     pub(super) failure: Option<FailedRun>,
     /// The job's schedule, and the time since which it has applied.
     pub(super) times: Option<(Times, u64)>,
+    pub(super) past: PastRuns,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -87,7 +87,8 @@ impl Status {
     pub(super) fn settle(&mut self, latest: Option<u64>, is_running: bool) {
         let is_outdated = |start: &Start| latest > Some(start.done);
         if let Some(failure) = &mut self.failure {
-            failure.is_last &= !is_outdated(&failure.start);
+            // The repeat of an earlier tick also raises `latest`.
+            failure.is_last &= !is_outdated(&failure.start) || latest < Some(failure.start.tick);
         }
         if let Some(start) = self.running.take_if(|start| !is_running || is_outdated(start)) {
             self.end(&start, None, (!is_outdated(&start)).then_some(FailureCause::Interrupted));
@@ -100,15 +101,20 @@ impl Status {
         self.settle(latest, false);
         self.running = Some(start.clone());
         self.progress = Progress::default();
+        self.past.note(start.run, start.as_past_run());
     }
 
     /// Records the end of a run. `cause` is `None` if the run has succeeded.
     pub(super) fn end(&mut self, start: &Start, ended: Option<u64>, cause: Option<FailureCause>) {
         self.running.take_if(|running| running.run == start.run);
+        let took = ended.map(|ended| Duration::from_millis(ended.saturating_sub(start.began)));
+        self.past.note(start.run, PastRun { took, outcome: Some(cause.map_or(Ok(()), Err)), ..start.as_past_run() });
         // The next holder may already have recorded this run as interrupted.
         let own = self.failure.take_if(|failure| failure.start.run == start.run);
         match (cause, own) {
             (Some(cause), Some(own)) => self.failure = Some(FailedRun { ended, cause, ..own }),
+            // The repeat of an earlier tick must not hide the failure of a later one, whatever its outcome.
+            _ if self.failure.as_ref().is_some_and(|failure| failure.is_last && failure.start.is_after(start)) => {}
             (Some(cause), None) => {
                 let earlier = self.failure_of(start.tick).map(FailedRun::of_tick).unwrap_or_default();
                 let before = self.failure.take().filter(|failure| failure.is_last).map_or(0, |it| it.in_a_row);
@@ -118,6 +124,23 @@ impl Status {
             }
             (None, _) => self.failure.iter_mut().for_each(|failure| failure.is_last = false),
         }
+    }
+
+    /// Removes the start of a run whose job does not begin.
+    pub(super) fn withdraw(&mut self, start: &Start) {
+        self.running.take_if(|running| running.run == start.run);
+        self.past.remove(start.run);
+    }
+
+    /// Returns the last run, if it has not come to its end.
+    pub(super) fn unfinished(&self) -> Option<&Start> {
+        let interrupted = self.failure.as_ref().filter(|failure| failure.is_last && failure.ended.is_none());
+        self.running.as_ref().or(interrupted.map(|failure| &failure.start))
+    }
+
+    /// Returns the stored schedule, if it differs from `times`.
+    pub(super) fn other_times(&self, times: &Times) -> Option<&Times> {
+        self.times.as_ref().map(|(stored, _)| stored).filter(|stored| !stored.agree_with(times))
     }
 
     /// Returns the last run that has ended, if it was for this tick and has failed.
@@ -134,25 +157,36 @@ impl Status {
         is_unfinished.then(|| known.saturating_add(is_running.into()))
     }
 
-    /// Replaces the schedule. Returns the previous schedule if it differs from the new one.
-    pub(super) fn set_times(&mut self, times: Option<&Times>, now: u64) -> Option<Times> {
+    /// Replaces the schedule. It applies from `since`, unless the store has it already.
+    pub(super) fn set_times(&mut self, times: Option<&Times>, since: u64) {
         let former = self.times.take();
-        let times = times.filter(|times| times.expression.len() <= MAX_EXPRESSION)?;
-        let since = former.as_ref().filter(|(former, _)| former.agree_with(times)).map(|(_, since)| *since);
-        self.times = Some((times.clone(), since.unwrap_or(now)));
-        former.filter(|_| since.is_none()).map(|(former, _)| former)
+        let Some(times) = times.filter(|times| times.expression.len() <= MAX_EXPRESSION) else { return };
+        let since = former.filter(|(former, _)| former.agree_with(times)).map_or(since, |(_, since)| since);
+        self.times = Some((times.clone(), since));
     }
 
     pub(super) fn read(text: &str) -> Self {
-        let line =
-            |kind: &str| text.split('\n').find_map(|line| line.strip_prefix(kind)).map(|it| Fields(it.split('\t')));
-        let earlier = line("earlier\t").and_then(|mut fields| fields.tick_failures()).unwrap_or_default();
+        let line = |kind| Fields::lines(text, kind).next();
+        let earlier = line("earlier").and_then(|mut fields| fields.tick_failures()).unwrap_or_default();
         Status {
-            running: line("running\t").and_then(|mut fields| fields.start()),
-            progress: line("progress\t").and_then(|mut fields| fields.progress()).unwrap_or_default(),
-            failure: line("failed\t").and_then(|mut fields| fields.failure(earlier)),
-            times: line("times\t").and_then(|mut fields| fields.times()),
+            running: line("running").and_then(|mut fields| fields.start()),
+            progress: line("progress").and_then(|mut fields| fields.progress()).unwrap_or_default(),
+            failure: line("failed").and_then(|mut fields| fields.failure(earlier)),
+            times: line("times").and_then(|mut fields| fields.times()),
+            past: PastRuns::read(text),
         }
+    }
+}
+
+impl Start {
+    /// Whether this run has a later tick than `other`, and not only by a wrong clock.
+    fn is_after(&self, other: &Start) -> bool {
+        other.tick < self.tick && self.tick < other.began.saturating_add(FAR_AHEAD)
+    }
+
+    fn as_past_run(&self) -> PastRun {
+        let owner_name = self.owner.name().to_owned();
+        PastRun { tick: time_of(self.tick), began: time_of(self.began), took: None, outcome: None, owner_name }
     }
 }
 
@@ -173,20 +207,14 @@ impl Times {
     }
 }
 
-struct Fields<'a>(Split<'a, char>);
-
 impl Fields<'_> {
-    fn next<T: FromStr>(&mut self) -> Option<T> {
-        self.0.next()?.parse().ok()
-    }
-
     fn start(&mut self) -> Option<Start> {
         let run = self.next()?;
         let tick = self.next()?;
         let began = self.next()?;
         let done = self.next()?;
         let pid = self.next()?;
-        let owner = Owner::recorded(self.0.next()?, self.0.next()?, pid, self.0.next()?);
+        let owner = Owner::recorded(self.text()?, self.text()?, pid, self.text()?);
         Some(Start { run, tick, began, done, owner })
     }
 
@@ -200,12 +228,9 @@ impl Fields<'_> {
 
     fn failure(&mut self, earlier: TickFailures) -> Option<FailedRun> {
         let ended = Some(self.next()?).filter(|ended| *ended > 0);
-        let cause = self.0.next()?;
-        let named = [FailureCause::Panic, FailureCause::MaxHold, FailureCause::Interrupted];
-        let cause = cause.parse().ok().map(FailureCause::Exit).or(named.into_iter().find(|it| it.as_str() == cause));
+        let cause = FailureCause::from_field(self.text()?);
         let in_a_row = self.next()?;
         let is_last = self.next()?;
-        let cause = cause.unwrap_or(FailureCause::Error);
         Some(FailedRun { ended, cause, in_a_row, is_last, earlier, start: self.start()? })
     }
 
@@ -219,6 +244,14 @@ impl Fields<'_> {
 
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut text = fmt::from_fn(|f| self.write_without_past(f)).to_string();
+        self.past.append_to(&mut text);
+        f.write_str(&text)
+    }
+}
+
+impl Status {
+    fn write_without_past(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Always write a first line, because some stores cannot keep an empty value.
         writeln!(f, "status")?;
         if let Some(start) = &self.running {
@@ -228,7 +261,7 @@ impl fmt::Display for Status {
             }
         }
         if let Some(FailedRun { start, ended, cause, in_a_row, is_last, earlier }) = &self.failure {
-            let cause = if let FailureCause::Exit(status) = cause { &status.to_string() } else { cause.as_str() };
+            let cause = cause.to_field();
             writeln!(f, "failed\t{}\t{cause}\t{in_a_row}\t{is_last}\t{start}", ended.unwrap_or(0))?;
             if *earlier != TickFailures::default() {
                 writeln!(f, "earlier\t{}\t{}", earlier.ended, earlier.interrupted)?;
@@ -253,11 +286,6 @@ impl fmt::Display for Times {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the schedule {:?} in the zone {}", self.expression, self.zone)
     }
-}
-
-fn field(name: &str) -> String {
-    let name = name.replace(char::is_control, "\u{fffd}");
-    name.char_indices().take_while(|(at, c)| at + c.len_utf8() <= MAX_NAME).map(|(_, c)| c).collect()
 }
 
 impl From<Start> for JobStart {
@@ -291,7 +319,7 @@ mod tests {
     #[test]
     fn format() {
         let text = "status\nrunning\t2\t9\t9\t9\t7\ta\ta\ta\nfailed\t9\t3\t1\ttrue\t1\t9\t9\t9\t7\ta\ta\ta\n\
-                    times\t9\t5\t0\t3600\ta\t0 3 * * *\n";
+                    times\t9\t5\t0\t3600\ta\t0 3 * * *\npast\t1\t9\t9\t0\t3\ta\npast\t2\t9\t9\t-\t-\ta\n";
         assert_eq!(status("a", "0 3 * * *", 9).to_string(), text);
         assert_eq!(Status::read(&text.replace('\n', "\tlater\nlater\t1\n")), status("a", "0 3 * * *", 9));
         assert_eq!(Status::read("running\t17\nfailed\t\n"), Status::default());
@@ -328,8 +356,12 @@ mod tests {
         let name = format!("a\nb\t{}", "\u{10ffff}".repeat(5000));
         for length in [MAX_EXPRESSION, 5000] {
             let progress = Progress { period: u64::MAX, failed_attempts: u32::MAX };
-            let text = Status { progress, ..status(&name, &"1".repeat(length), u64::MAX) }.to_string();
+            let mut status = status(&name, &"1".repeat(length), u64::MAX);
+            let start = status.running.clone().unwrap();
+            (0..12).for_each(|run| status.begin(&Start { run: u64::MAX - run, ..start.clone() }, None));
+            let text = Status { progress, ..status }.to_string();
             check_value(&text).unwrap();
+            assert_eq!(Status::read(&text).past.iter().count(), if length == MAX_EXPRESSION { 1 } else { 10 });
             assert!(Status::read(&text).running.unwrap().owner.application().starts_with("a\u{fffd}b"));
         }
     }

@@ -109,6 +109,20 @@ pub(super) fn time_of(number: u64) -> SystemTime {
     UNIX_EPOCH.checked_add(Duration::from_millis(number)).unwrap_or(UNIX_EPOCH)
 }
 
+/// Returns the time by which jobs date their runs and pauses. In a seeded test, it follows the paused clock.
+pub(super) fn wall_clock() -> SystemTime {
+    #[cfg(feature = "testing")]
+    if let Some(now) = crate::replay::wall_clock() {
+        return now;
+    }
+    SystemTime::now()
+}
+
+/// Returns the [`wall_clock`] as the store has it.
+pub(super) fn stored_now() -> u64 {
+    number_of(wall_clock()).unwrap_or(0)
+}
+
 /// Writes a tick in UTC, for messages. Without the feature `cron`, the core has no calendar.
 pub(super) fn utc(tick: SystemTime) -> String {
     #[cfg(feature = "cron")]

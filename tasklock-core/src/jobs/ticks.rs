@@ -18,8 +18,10 @@ pub(super) const REMEMBERED: usize = 256;
 /// The text of a record without ticks.
 const EMPTY: &str = "-";
 const MAX_MARKS: usize = 8;
+/// Fewer gaps between ticks may be equal by chance.
+const MIN_GAPS: usize = 6;
 /// The tolerated clock skew between processes, in ms.
-const MAX_CLOCK_SKEW_MS: u64 = 60_000;
+pub(super) const MAX_CLOCK_SKEW_MS: u64 = 60_000;
 
 /// The stored value that lists the ticks that are done. Its methods do not retry after an error.
 pub(super) struct Record(pub(super) LockValue);
@@ -157,6 +159,20 @@ impl Ticks {
         self.sorted.iter().copied().rfind(|tick| *tick <= time)
     }
 
+    /// Returns the second-longest gap between two ticks, if the job is regular: three quarters of its gaps are within an eighth
+    /// of their median, as months are. The longest gap is taken for an outage. A gap does not count if its middle `is_paused`.
+    pub(super) fn usual_gap(&self, is_paused: impl Fn(u64) -> bool) -> Option<u64> {
+        let pairs = self.sorted.array_windows().filter(|[earlier, later]| !is_paused(earlier.midpoint(*later)));
+        let mut gaps: Vec<u64> = pairs.map(|[earlier, later]| later.saturating_sub(*earlier)).collect();
+        if gaps.len() < MIN_GAPS {
+            return None;
+        }
+        gaps.sort_unstable();
+        let median = gaps[gaps.len() / 2];
+        let equal = gaps.iter().filter(|gap| gap.abs_diff(median) <= median / 8).count();
+        (4 * equal >= 3 * gaps.len()).then(|| gaps[gaps.len() - 2])
+    }
+
     /// Returns the range of recorded ticks that are still in the future, and so ran too early.
     pub(super) fn early(&self, now: u64) -> Option<RangeInclusive<u64>> {
         Some(*self.sorted.iter().find(|tick| is_future(**tick, now))?..=self.latest()?)
@@ -245,6 +261,16 @@ mod tests {
         ticks.add(2000, 255, NOW);
         assert_eq!(ticks.to_string(), "1000 2000 3000 2000@ff");
         assert_eq!([1000, 2000].map(|tick| ticks.know(tick, NOW)), [Known::Done(None), Known::Done(Some(255))]);
+    }
+
+    #[test]
+    fn only_a_regular_job_has_a_usual_gap() {
+        let usual_gap = |days: &[u64]| Ticks { sorted: days.to_vec(), ..Ticks::default() }.usual_gap(|_| false);
+        assert_eq!(usual_gap(&[1, 2, 3, 4, 5, 6]), None);
+        assert_eq!(usual_gap(&[1, 2, 3, 4, 5, 6, 30]), Some(1));
+        assert_eq!(usual_gap(&[1, 2, 3, 4, 5, 8, 9, 10, 11, 12, 15]), Some(3));
+        assert_eq!(usual_gap(&[0, 31, 59, 90, 120, 151, 181]), Some(31));
+        assert_eq!(usual_gap(&[1, 2, 5, 12, 14, 30, 35, 36]), None);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::{fmt, ops::RangeInclusive, time::SystemTime};
 
 use super::{
+    job_status::JobPause,
     status::Times,
     tick::{time_of, utc},
     ticks::REMEMBERED,
@@ -21,6 +22,9 @@ pub(super) enum Warning {
         tick: SystemTime,
         behind: SystemTime,
     },
+    /// A starting schedule finds its job paused.
+    #[cfg_attr(not(feature = "cron"), allow(dead_code))]
+    Paused(JobPause),
     Other(String),
 }
 
@@ -52,6 +56,9 @@ impl fmt::Display for Warning {
             ),
             Warning::Overdue { tick, behind } => {
                 write!(f, "the tick {} is overdue, because the tick {} is not done", utc(*tick), utc(*behind))
+            }
+            Warning::Paused(JobPause { since, by, note }) => {
+                write!(f, "the job is paused since {} by {by}, with the note {note:?}", utc(*since))
             }
             Warning::Other(text) => f.write_str(text),
         }

@@ -29,6 +29,7 @@ pub mod jobs {
         attempts::Failed,
         leader::run_leader,
         no_result::{Function, NoResult},
+        once::CallSettings,
         retry_rule::RetryRule,
         run::may_repeat,
         shards::{

@@ -46,9 +46,9 @@ const REASONS: [LossReason; 6] = {
     [Expired, Revoked, Unreachable, SessionClosed, ShutDown, MaxHold]
 };
 const OPERATIONS: [&str; 6] = ["acquisition", "wait", "confirmation", "renewal", "release", "other"];
-const JOB_OUTCOMES: [JobOutcome; 5] = {
+const JOB_OUTCOMES: [JobOutcome; 6] = {
     use JobOutcome::*;
-    [Ran, Done, Running, Failed, Cancelled]
+    [Ran, Done, Running, Failed, Cancelled, Paused]
 };
 
 /// The option `metric_groups`.

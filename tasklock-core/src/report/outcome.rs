@@ -70,6 +70,8 @@ pub enum JobOutcome {
     Failed,
     /// The future was dropped, or the schedule was stopped while the call waited.
     Cancelled,
+    /// The job is paused, or its tick was due in a pause.
+    Paused,
 }
 
 impl JobOutcome {
@@ -82,6 +84,7 @@ impl JobOutcome {
             JobOutcome::Running => "running",
             JobOutcome::Failed => "failed",
             JobOutcome::Cancelled => "cancelled",
+            JobOutcome::Paused => "paused",
         }
     }
 }

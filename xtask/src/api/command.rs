@@ -11,13 +11,15 @@ use serde_json::Value;
 use super::{Entries, html::between};
 use crate::{Failure, cargo, target};
 
-/// Each subcommand that has `--json`, with arguments that make it print all fields while the job `job` runs,
+/// Each subcommand that has `--json`, with arguments that make it print all fields while the paused job `job` runs,
 /// after a failed and a successful run. `fleet` runs as the work of a shard instead.
 const JSON: &[&[&str]] = &[
     &["ls"],
     &["who", "job"],
     &["jobs"],
     &["fleet", "outbox"],
+    &["pause", "job"],
+    &["unpause", "job"],
     &["forget", "job"],
     &["break", "other"],
     &["doctor"],
@@ -92,7 +94,7 @@ fn json(program: &Path, words: &[&str]) -> Result<Vec<String>, Failure> {
                "$@"; kill $!; wait; exit 127' sh "$@""#
     } else {
         r#"for status in 1 0; do "$0" once job --every 1w -- /bin/sh -c "exit $status"; done
-           exec "$0" once job --cron '* * * * * *' -- "$@""#
+           exec "$0" once job --cron '* * * * * *' -- /bin/sh -c '"$1" pause job > /dev/null; exec "$@"' sh "$@""#
     };
     command.args(["-c", runs]).arg(program).arg(program).args(*arguments).arg("--json");
     command.env_clear().env("TASKLOCK_URL", format!("file://{}", locks.display())).stderr(Stdio::inherit());

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use super::{Obstacle, Run};
+use super::{Obstacle, Run, Trigger};
 use crate::{
     error::LockError,
     jobs::{
         attempts::Verdict,
+        pause_record::PauseRecord,
         retry_rule::RetryRule,
         status::{Start, Status},
         ticks::{Ticks, Write},
-        warning::Warning,
+        timetable::Timetable,
     },
 };
 
@@ -18,22 +19,55 @@ use crate::{
 const HISTORY_PATIENCE: Duration = Duration::from_secs(3);
 
 impl Run<'_> {
-    pub(super) async fn note_start(&self, ticks: &Ticks, claim: Write) -> Result<Result<Start, Obstacle>, LockError> {
+    /// Stores the start of this run, unless the status has an obstacle.
+    pub(super) async fn note_start(
+        &self,
+        ticks: &Ticks,
+        pauses: &PauseRecord,
+        claim: Write,
+    ) -> Result<Result<Start, Obstacle>, LockError> {
         let done = ticks.latest().max(self.rules.at_most_once.then_some(self.tick)).unwrap_or(0);
         let owner = self.lock.wanted()?.1.owner.clone();
         let start = Start { run: self.id, tick: self.tick, began: self.clock(), done, owner };
-        // A run that may have claimed its tick must go on, because no other process would run the job.
-        let check = |status: &Status| if claim == Write::NotSent { self.check_status(status) } else { Ok(()) };
-        let times = self.rules.times.as_ref();
-        let note = || self.job.note_start(&self.seen_status, &start, ticks, times, self.rules.period, check);
-        let other_times = match self.write_history("start", note).await.transpose() {
-            Ok(other_times) => other_times.flatten(),
-            Err(obstacle) => return Ok(Err(obstacle)),
+        let period = self.rules.period.map_or(0, |period| u64::try_from(period.as_millis()).unwrap_or(u64::MAX));
+        let begin = |status: &mut Status| {
+            // After a lost reply, the status has this start already.
+            let is_noted = status.running.as_ref().is_some_and(|running| running.run == start.run);
+            // A run that may have claimed its tick must go on, because no other process would run the job.
+            if !is_noted && claim == Write::NotSent {
+                self.check_status(status)?;
+            }
+            status.begin(&start, ticks.latest());
+            status.progress.period = period;
+            let mismatch = self.rules.mismatch(status);
+            if let Some(since) = self.new_schedule_since(&Timetable { status, ticks, pauses, now: start.began }, &start)
+            {
+                status.set_times(self.rules.times.as_ref(), since);
+            }
+            Ok(mismatch)
         };
-        if let (Some(stored), Some(here)) = (other_times, &self.rules.times) {
-            (self.context.warn)(Warning::Differs { here: here.clone(), stored });
+        // A status may remain from a deleted job, so a missing record of ticks also marks the job as new.
+        let is_new = !ticks.exist();
+        match self.write_history("start", || self.job.change_status(&self.seen_status, is_new, &begin)).await {
+            Some(Err(obstacle)) => return Ok(Err(obstacle)),
+            Some(Ok(Some(mismatch))) => (self.context.warn)(mismatch),
+            Some(Ok(None)) | None => {}
         }
         Ok(Ok(start))
+    }
+
+    /// Returns the time from which this run's schedule replaces the stored one, or `None` if the stored one stays. A run
+    /// without a schedule erases it.
+    fn new_schedule_since(&self, stored: &Timetable<'_>, start: &Start) -> Option<u64> {
+        match self.context.trigger {
+            Trigger::Schedule { started } => {
+                let differs = self.rules.times.as_ref().is_some_and(|here| stored.status.other_times(here).is_some());
+                // Store the start of this instance, so that the run of a later instance replaces the schedule at once.
+                (!differs || !stored.is_newer_and_alive(started, start)).then_some(started.min(start.began))
+            }
+            Trigger::Call if self.rules.period.is_none() && stored.is_repeat(self.tick) => None,
+            Trigger::Call | Trigger::Crontab => Some(start.began),
+        }
     }
 
     pub(super) async fn note_failed_attempts(&self, start: &Start, count: u32) {

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::{Obstacle, Rules, Run, may_resume};
 use crate::{
     error::{BackendError, InvalidOption},
-    jobs::status::Status,
+    jobs::{status::Status, warning::Warning},
     mutex::lock,
 };
 
@@ -20,6 +20,10 @@ impl Run<'_> {
     pub(super) fn check_status(&self, status: &Status) -> Result<(), Obstacle> {
         self.rules.check_zone(status).map_err(Obstacle::Zone)?;
         let interruptions = status.interruptions_of_unfinished(self.tick);
+        let has_begun = interruptions.is_some() || status.failure_of(self.tick).is_some();
+        if !has_begun && (self.context.is_too_late)() {
+            return Err(Obstacle::TooLate);
+        }
         if let Some(count) = interruptions.filter(|count| self.context.resumes && !may_resume(*count)) {
             let text =
                 format!("{count} runs were interrupted, so the job may be what ends its process: check the logs");
@@ -47,6 +51,12 @@ impl Run<'_> {
 }
 
 impl Rules {
+    /// Returns the warning for a stored schedule that differs from this one.
+    pub(in crate::jobs) fn mismatch(&self, status: &Status) -> Option<Warning> {
+        let here = self.times.as_ref()?;
+        Some(Warning::Differs { here: here.clone(), stored: status.other_times(here)?.clone() })
+    }
+
     fn tick_after(&self, tick: u64) -> Option<u64> {
         #[cfg(feature = "cron")]
         if let Some(cron) = &self.cron {

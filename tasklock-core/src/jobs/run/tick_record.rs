@@ -1,13 +1,15 @@
-//! Reads and writes the record of ticks, which decides whether the job runs.
+//! Reads and writes the record of ticks, and reads the pauses. These decide whether the job runs.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
+use futures_util::future::try_join;
 use tokio::time::Instant;
 
 use super::{Ending, Once, Run, Undone};
 use crate::{
     error::{BackendError, InvalidOption, LockError},
     jobs::{
+        pause_record::PauseRecord,
         retry_rule::{REJECTION_TIMEOUT, RetryRule},
         tick::{time_of, utc},
         ticks::{Known, Purpose, REMEMBERED, Ticks, Write},
@@ -20,19 +22,33 @@ use crate::{
 const OUTAGE_WARNING_DELAY: Duration = Duration::from_secs(5);
 
 impl Run<'_> {
-    pub(super) async fn read_or_create(&self, claim: Write) -> Result<Ticks, LockError> {
+    pub(super) async fn read_or_create(&self, claim: Write) -> Result<(Ticks, PauseRecord), LockError> {
         let warn = |text| self.warn(text);
         let patience = self.lock.wanted()?.1.patience;
         let outage = if claim == Write::InDoubt { self.context.record_timeout } else { patience };
-        let ticks = RetryRule::after_success(&warn).for_outage(outage).repeat(|| self.job.ticks()).await?;
+        let read = || try_join(self.job.ticks(), self.job.pauses());
+        let (ticks, pauses) = RetryRule::after_success(&warn).for_outage(outage).repeat(read).await?;
         if ticks.exist() {
-            return Ok(ticks);
+            return Ok((ticks, pauses));
         }
         // At startup, give up sooner: a quota may permanently forbid a new record, and each waiting machine would retry
         // in turn.
         let timeout = if self.context.has_worked { REJECTION_TIMEOUT } else { patience.min(REJECTION_TIMEOUT) };
         let record = self.job.record()?;
-        RetryRule::after_success(&warn).for_rejection(timeout).for_outage(patience).repeat(|| record.create()).await
+        let retries = RetryRule::after_success(&warn).for_rejection(timeout).for_outage(patience);
+        Ok((retries.repeat(|| record.create()).await?, pauses))
+    }
+
+    /// Reads the pause once, where no new run depends on the answer. A failed read counts as no pause.
+    pub(super) async fn is_paused(&self) -> bool {
+        self.job.pauses().await.is_ok_and(|pauses| pauses.present().is_some())
+    }
+
+    pub(super) fn ending_in_pause<T, E>(&self, claim: Write) -> Ending<T, E> {
+        match claim {
+            Write::NotSent => Ok(Once::Paused),
+            Write::InDoubt => Err(self.undone(BackendError::abandoned("the job is paused".to_owned()).into(), claim)),
+        }
     }
 
     /// Records the tick, with retries. `write` shows whether a write may have taken effect, even if this future is

@@ -2,12 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::join;
 use tokio::{
     select,
     time::{Instant, sleep, timeout},
 };
 
-use super::{Run, RunPhase};
+use super::{Once, Run, RunPhase};
 use crate::{
     driver::driver::Driver,
     error::LockError,
@@ -135,7 +136,10 @@ impl Run<'_> {
         let is_wait_over = matches!(lock.wanted()?.1.wait, Wait::For(wait) if started.elapsed() >= wait);
         let read = self.read_without_lock(RetryRule::after_success(warn));
         if error.is_contended() {
-            return self.ending_if_done(&read.await?).map(RunPhase::Ended).ok_or(error);
+            // In a pause, the holder may be a call that only reads the pause.
+            let (ticks, is_paused) = join(read, self.is_paused()).await;
+            let ending = self.ending_if_done(&ticks?).or(is_paused.then_some(Ok(Once::Paused)));
+            return ending.map(RunPhase::Ended).ok_or(error);
         }
         if !is_wait_over || !is_outage_after_contention(&error) {
             return Err(error);

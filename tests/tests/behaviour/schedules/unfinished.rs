@@ -40,15 +40,15 @@ async fn a_new_instance_resumes_it_unless_the_job_runs_at_most_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_instance_leaves_a_tick_that_has_failed_or_never_begun() {
+async fn a_new_instance_leaves_a_tick_that_has_failed_or_is_long_past() {
     let ((lock, ..), journal) = (faulty(), Journal::default());
     let first = journal.start(daily(&lock, 5), |_| async { Err("no database") });
     sleep(6 * MINUTE).await;
     first.abort();
-    for now in [20, 24 * 60 + 20] {
+    for now in [20, 25 * 60 + 20] {
         crashes(&journal, daily(&lock, now)).await;
     }
-    assert_eq!(journal.runs(), [10]);
+    assert_eq!((journal.runs(), journal.count("skipping the ticks")), (vec![10], 1));
 }
 
 #[tokio::test(start_paused = true)]

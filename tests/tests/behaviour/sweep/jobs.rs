@@ -62,7 +62,7 @@ impl Journal {
             match job.run(self.job(tick, instance)).await {
                 Ok(Once::Ran(())) => break Event::ReportedRan,
                 Ok(Once::Done) => break Event::ReportedDone,
-                Ok(Once::RunningAt(_)) => unreachable!("the wait has no limit"),
+                Ok(Once::RunningAt(_) | Once::Paused) => unreachable!("the wait has no limit, and the job no pause"),
                 Err(error) if error.is_retryable() => sleep(5 * SECOND).await,
                 Err(LockError::Backend(error)) => break Event::ReportedError(error.applied()),
                 Err(error) => panic!("{error}"),

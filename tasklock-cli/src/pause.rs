@@ -1,0 +1,85 @@
+//! Pauses jobs: `pause` and `unpause`.
+
+use futures_util::{StreamExt as _, stream};
+use serde_json::json;
+use tasklock::{Locker, locks::PauseOutcome};
+
+use crate::{
+    args::Pause,
+    exit::{Failure, STORE},
+    output::print,
+    show::holder_object,
+};
+
+/// `pause` watches the lock of each running job for a second, so it needs more concurrency than a listing.
+const CONCURRENT_JOBS: usize = 128;
+
+/// The line for one job, and its exit status.
+type Report = (String, u8);
+
+/// `tasklock pause`.
+pub(crate) async fn pause(lock: &Locker, wanted: &Pause) -> Result<u8, Failure> {
+    let note = wanted.note.as_deref().unwrap_or_default();
+    for_each(&wanted.keys, async |key| {
+        let job = lock.job(key);
+        let PauseOutcome { running, is_told_to_stop, may_be_ignored, .. } = match wanted {
+            Pause { stop: true, .. } => job.stop(note).await?,
+            Pause { new: true, .. } => job.pause_new(note).await?,
+            _ => job.pause(note).await?,
+        };
+        if may_be_ignored {
+            say!("warning: tasklock 0.3.0 or older has run {key:?} last, and ignores the pause: stop those instances");
+        }
+        let line = match running.as_ref().map(|holder| holder.owner.name()) {
+            _ if wanted.output.json => json!({
+                "key": key,
+                "running": running.as_ref().map(holder_object),
+                "told_to_stop": is_told_to_stop,
+                "may_be_ignored": may_be_ignored,
+            })
+            .to_string(),
+            Some(owner) if is_told_to_stop => format!("{key} is paused, and its run on {owner} is told to stop"),
+            Some(owner) if !wanted.stop => format!("{key} is paused, but still runs on {owner}: --stop ends that run"),
+            _ => format!("{key} is paused"),
+        };
+        Ok((line, 0))
+    })
+    .await
+}
+
+/// `tasklock unpause`. The exit status is 1 if a job was not paused.
+pub(crate) async fn unpause(lock: &Locker, keys: &[String], json: bool) -> Result<u8, Failure> {
+    for_each(keys, async |key| {
+        let was_paused = lock.job(key).unpause().await?;
+        let line = match was_paused {
+            _ if json => json!({ "key": key, "unpaused": was_paused }).to_string(),
+            true => format!("{key} runs again from its next tick"),
+            false => format!("{key} is not paused"),
+        };
+        Ok((line, u8::from(!was_paused)))
+    })
+    .await
+}
+
+/// Works on all jobs, even if some fail. Returns the highest exit status.
+async fn for_each(keys: &[String], work: impl AsyncFn(&String) -> Result<Report, Failure>) -> Result<u8, Failure> {
+    // Print at the end, because a closed pipe must not end the work.
+    let outcomes: Vec<_> = stream::iter(keys).map(|key| work(key)).buffered(CONCURRENT_JOBS).collect().await;
+    let mut text = String::new();
+    let mut highest = 0;
+    for (key, outcome) in keys.iter().zip(outcomes) {
+        let status = match outcome {
+            Ok((line, status)) => {
+                text.extend([&line, "\n"]);
+                status
+            }
+            Err(failure) if failure.code == STORE => {
+                failure.followed_by(format_args!("repeat this for {key:?}")).report()
+            }
+            Err(failure) => failure.report(),
+        };
+        highest = highest.max(status);
+    }
+    let printed = print(&text);
+    if highest == 0 { printed } else { Ok(highest) }
+}
