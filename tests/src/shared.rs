@@ -106,6 +106,7 @@ macro_rules! shared_tests {
                 command::break_obeys_a_token_or_refuses_it
                 tickets::a_ticket_passes_through_shell_steps_or_is_refused
             }
+            $crate::shared_tests! { @if [$processes $jobs] $server $type: jobs::a_stopped_job_runs_again_only_after_its_pause }
             #[cfg(feature = "cli")]
             $crate::shared_tests! { @if [$processes $jobs] $server $type: command::schedule_runs_each_tick_once }
             #[cfg(feature = "cli")]

@@ -13,6 +13,7 @@ mod fleet;
 mod flock;
 mod guarded;
 mod holders;
+mod incidents;
 mod input;
 mod jobs;
 mod loss;

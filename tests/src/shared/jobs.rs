@@ -1,14 +1,21 @@
-//! Jobs and leaders whose processes are killed.
+//! Jobs and leaders whose processes are killed, and jobs that an operator pauses.
 
-use std::{collections::HashSet, time::UNIX_EPOCH};
+use std::{
+    collections::HashSet,
+    future::pending,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use rustix::process::Signal;
+use tasklock::{LockError, Renew, locks::Once};
+use tokio::{join, sync::Notify};
 
 use super::{LONG_TTL, SHORT_TTL, suites::Has};
 use crate::{
     Scene, eventually,
     processes::{Journal, Store, Worker},
     servers::Server,
+    soon,
 };
 
 /// The run of a killed process is repeated. All other ticks run once.
@@ -55,6 +62,36 @@ async fn run_ticks(server: &dyn Server, how: &str, after_a_kill: (u32, u32)) {
             assert_eq!(runs.get(&tick), Some(&expected), "begun and ended runs of {tick}: {runs:?}");
         }
     }
+}
+
+/// An operator stops a run that would never end, and its waiter does not take over. After the pause, the tick can be repeated.
+pub async fn a_stopped_job_runs_again_only_after_its_pause(server: &dyn Server) {
+    let scene = Scene::on(server);
+    let [runner, waiter, operator] = [scene.locker().await, scene.locker().await, scene.locker().await];
+    let tick = UNIX_EPOCH + Duration::from_secs(1_735_689_600);
+    let has_begun = Notify::new();
+    // Without notifications, the run learns of the stop at its next renewal.
+    let harmful = runner.once("report", tick).renew(Renew::Every(Duration::from_secs(1)));
+    let harmful = harmful.run(async {
+        has_begun.notify_one();
+        pending::<()>().await;
+    });
+    let stop = async {
+        has_begun.notified().await;
+        let (waiting, job) = (waiter.once("report", tick), operator.job("report"));
+        join!(waiting.run(async {}), job.stop("wrong totals"))
+    };
+    let (harmful, (waited, stopped)) = soon("the run stops", async { join!(harmful, stop) }).await;
+    assert!(stopped.expect("a pause").is_told_to_stop);
+    assert!(matches!(harmful, Err(LockError::Lost { .. })), "{harmful:?}");
+    assert_eq!(waited.expect("a store"), Once::Paused);
+
+    let job = operator.job("report");
+    eventually("the run has failed", async || job.status().await.unwrap().is_some_and(|it| it.is_failing)).await;
+    assert_eq!(job.status().await.unwrap().and_then(|status| status.pause).unwrap().note, "wrong totals");
+    assert!(job.unpause().await.unwrap());
+    assert_eq!(waiter.once("report", tick).run(async {}).await.unwrap(), Once::Ran(()));
+    assert_eq!(job.status().await.unwrap().unwrap().runs.len(), 2);
 }
 
 /// Three processes elect a leader, which adds to a database. Again and again, the leader is killed, shut down, or paused past its ttl

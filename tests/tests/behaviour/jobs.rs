@@ -224,3 +224,55 @@ async fn the_age_of_a_new_holder_is_not_shown_as_zero() {
     let error = other(&store).key("job").wait(Duration::ZERO).acquire().await.unwrap_err();
     assert!(error.to_string().contains(" for less than 1ms, "), "{error}");
 }
+
+async fn fails(lock: &Locker, tick: SystemTime) {
+    let job = lock.once("report", tick).no_wait();
+    job.run_result(async { Err::<(), _>(LockError::NoLocker) }).await.unwrap_err();
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_repeat_of_an_earlier_tick_hides_no_later_failure() {
+    let (lock, ..) = faulty();
+    let failed_tick =
+        async || Some(status(&lock).await).filter(|it| it.is_failing)?.last_failure.map(|it| it.start.tick);
+    assert!(runs(&lock, "report", 0).await);
+    for number in [1, 2, 1] {
+        fails(&lock, tick(number)).await;
+    }
+    assert_eq!(failed_tick().await, Some(tick(2)));
+    assert!(runs(&lock, "report", 1).await);
+    assert_eq!(failed_tick().await, Some(tick(2)));
+    assert!(runs(&lock, "report", 2).await);
+    assert_eq!(failed_tick().await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_success_ends_the_failure_of_a_tick_that_is_days_ahead() {
+    let (lock, ..) = faulty();
+    fails(&lock, SystemTime::now() + Duration::from_hours(48)).await;
+    assert!(runs(&lock, "report", 1).await && !status(&lock).await.is_failing);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_status_has_the_last_ten_runs() {
+    let (lock, _, store) = faulty_with(|builder| builder.owner_name("web-1"));
+    for number in 0..9 {
+        assert!(runs(&lock, "report", number).await);
+    }
+    fails(&lock, tick(9)).await;
+    let dropped = lock.once("report", tick(10));
+    tokio::time::timeout(Duration::from_secs(5), dropped.run(pending::<()>())).await.unwrap_err();
+    let during = lock.once("report", tick(11)).run_result(async { other(&store).job("report").status().await }).await;
+    let Ok(Once::Ran(Some(JobStatus { runs, .. }))) = during else { panic!("{during:?}") };
+    assert_eq!(runs.iter().map(|run| run.tick).collect::<Vec<_>>(), (2..=11).map(tick).collect::<Vec<_>>());
+    let outcomes: Vec<_> = runs[6..].iter().map(|run| (run.outcome, run.took.is_some())).collect();
+    let failed = |cause| Some(Err(cause));
+    let expected = [
+        (Some(Ok(())), true),
+        (failed(FailureCause::Error), true),
+        (failed(FailureCause::Interrupted), false),
+        (None, false),
+    ];
+    assert_eq!(outcomes, expected);
+    assert!(runs.iter().all(|run| run.owner_name == "web-1"));
+}

@@ -9,6 +9,7 @@ mod calls;
 mod jobs;
 mod leaders;
 mod network;
+mod pauses;
 mod stores;
 mod tickets;
 

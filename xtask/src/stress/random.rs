@@ -39,6 +39,7 @@ const PROGRAMS: [Program; 5] = [
             "programs::",
             "race::late_lost_and_repeated",
             "schedule_year::no_tick_is_skipped",
+            "schedules::random::",
             "shards::random::",
             "sweep::",
             "traffic::during_faults",

@@ -41,6 +41,25 @@ async fn old_and_new_commands_share_a_job() {
     }
 }
 
+/// The release reads a status with past runs. It ignores a pause, and the present command says so.
+#[tokio::test]
+async fn the_old_command_leaves_a_pause_and_is_noticed() {
+    let (new, old) = (&built("tasklock"), &Version::released_command());
+    let shell = Shell::of_files();
+    let once = async |program, day: u8| {
+        tasklock(&shell, program, &format!("once job --cron 0\t0\t{day}\t1\t* -- echo ran")).await.1
+    };
+    assert_eq!([once(new, 1).await, once(old, 1).await], ["ran\n", ""]);
+    assert!(tasklock(&shell, new, "pause job --json").await.1.contains("\"may_be_ignored\":false"));
+    assert_eq!(tasklock(&shell, old, "jobs --check --max-delay 400d").await.0, 0);
+
+    assert_eq!([once(new, 2).await, once(old, 2).await, once(new, 3).await], ["", "ran\n", ""]);
+    let (status, line) = tasklock(&shell, new, "jobs --check --max-delay 400d").await;
+    assert!(status == 1 && line.contains("has run in its pause"), "{line}");
+    assert!(tasklock(&shell, new, "pause job --json").await.1.contains("\"may_be_ignored\":true"));
+    assert_eq!(tasklock(&shell, new, "unpause job").await.0, 0);
+}
+
 #[tokio::test]
 async fn old_and_new_commands_pass_by_the_mark_of_mysql() {
     let (new, old) = (built("tasklock"), &Version::released_command());
