@@ -20,10 +20,6 @@ mod recipes {}
 #[doc = include_str!("../../docs/shards.md")]
 mod shards {}
 
-#[cfg(feature = "cron")]
-#[doc = include_str!("../../docs/jobs.md")]
-mod jobs {}
-
 #[cfg(feature = "redis")]
 #[doc = include_str!("../../docs/stores/redis-quorum.md")]
 mod redis_quorum {}

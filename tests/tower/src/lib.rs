@@ -4,6 +4,10 @@
 #[doc = include_str!("../../../docs/http.md")]
 mod http {}
 
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/jobs.md")]
+mod jobs {}
+
 #[cfg(all(doctest, unix))]
 #[doc = include_str!("../../../docs/production.md")]
 mod production {}
