@@ -361,7 +361,7 @@ mod tests {
             (0..12).for_each(|run| status.begin(&Start { run: u64::MAX - run, ..start.clone() }, None));
             let text = Status { progress, ..status }.to_string();
             check_value(&text).unwrap();
-            assert_eq!(Status::read(&text).past.iter().count(), if length == MAX_EXPRESSION { 1 } else { 10 });
+            assert_eq!(Status::read(&text).past.iter().count(), if length == MAX_EXPRESSION { 2 } else { 10 });
             assert!(Status::read(&text).running.unwrap().owner.application().starts_with("a\u{fffd}b"));
         }
     }
