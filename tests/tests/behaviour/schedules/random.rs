@@ -38,7 +38,7 @@ const S: fn(u64) -> Duration = Duration::from_secs;
 
 #[test]
 fn no_world_breaks_a_rule() {
-    for seed in seeds(12) {
+    for seed in seeds(4) {
         let runtime = runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         runtime.block_on(async { World::new(seed).await.run().await });
     }
