@@ -8,6 +8,7 @@
 mod dynamodb;
 mod held;
 mod hot;
+mod jobs;
 mod local;
 mod locking;
 mod memory;
@@ -42,7 +43,7 @@ usage: tasklock-benches [--quick] [--rounds N] [--part NAME] [--only TEXT] [--na
   --quick       few short rounds: does it run, not what it measures
   --rounds N    rounds per table
   --part NAME   only this part (may be repeated): memory, local, redis, replicas, shared, pools,
-                held, postgres, network, rabbitmq, dynamodb, records; the default is all but the last two
+                held, postgres, network, rabbitmq, jobs, dynamodb, records; the default is all but the last three
   --only TEXT   only subjects whose name contains TEXT (may be repeated)
   --names N     number of new keys for RabbitMQ
 
@@ -55,12 +56,12 @@ usage: tasklock-benches [--quick] [--rounds N] [--part NAME] [--only TEXT] [--na
   --record-peers PATH   the program built from benches/record-peers";
 
 /// The parts, in the order in which they run.
-const PARTS: [&str; 12] = [
-    "memory", "local", "redis", "replicas", "shared", "pools", "held", "postgres", "network", "rabbitmq", "dynamodb",
-    "records",
+const PARTS: [&str; 13] = [
+    "memory", "local", "redis", "replicas", "shared", "pools", "held", "postgres", "network", "rabbitmq", "jobs",
+    "dynamodb", "records",
 ];
-/// The parts that need a feature, and run only on request.
-const ON_REQUEST: [&str; 2] = ["dynamodb", "records"];
+/// The parts that run only on request. The last two need a feature.
+const ON_REQUEST: [&str; 3] = ["jobs", "dynamodb", "records"];
 
 /// The length of a run.
 #[derive(Debug, Clone, Copy)]
@@ -101,6 +102,8 @@ struct Plan {
     /// Leases held at once.
     held: usize,
     held_span: Duration,
+    /// Jobs that are due at once.
+    jobs: usize,
 }
 
 impl Plan {
@@ -125,6 +128,7 @@ impl Plan {
         pool_members: 20_000,
         held: 100_000,
         held_span: Duration::from_secs(30),
+        jobs: 2_000,
     };
     const QUICK: Self = Self {
         rounds: 3,
@@ -147,6 +151,7 @@ impl Plan {
         pool_members: 2_000,
         held: 1_000,
         held_span: Duration::from_secs(2),
+        jobs: 100,
     };
 
     fn with_rounds(self, rounds: usize) -> Self {
@@ -235,6 +240,7 @@ impl Arguments {
             "shared" => shared::run(runtime, plan, wants)?,
             "pools" => pools::run(runtime, plan, wants)?,
             "held" => held::run(runtime, plan, wants)?,
+            "jobs" => jobs::run(runtime, plan, wants)?,
             "postgres" => postgres::run(runtime, plan, self.postgres_lock.as_deref(), wants)?,
             "network" => network::run(runtime, plan, wants)?,
             "rabbitmq" => rabbitmq::run(runtime, plan, wants)?,
