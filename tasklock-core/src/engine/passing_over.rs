@@ -6,8 +6,9 @@
 //! 1. The engine cannot see a timeout. It infers one if a body is cancelled at about the age of the callers that gave up just
 //!    before it. Disconnects come at any age, so they rarely agree.
 //! 2. If the first waiter is near that age, the oldest waiter that is not gets the lock.
-//! 3. If all waiters are near it, the process *gives way*: it releases the lease, and requests a new one at once. The waiters
-//!    of other processes then go first. The new grant is used in any case, so the lock never stays idle.
+//! 3. If all waiters are near it, the process *gives way*: it releases the lease, and requests a new one. The waiters of
+//!    other processes then go first; without a queue at the store, they get a moment to poll. The new grant is used in any
+//!    case, so the lock never stays idle.
 //! 4. A waiter that has outlived the timeout has a longer one, or none. It is served in order, so it cannot starve.
 //!
 //! Only a cancelled body begins or prolongs this. The waiters that are passed over give up, too. If that were enough, the
@@ -28,10 +29,12 @@ const REMEMBERED_AGES: usize = 8;
 /// For how long this process may hold the lock before it tries FIFO again. That may cost another lock delay. Time on the
 /// clock would make this cost grow with the number of processes.
 const FIFO_AFTER: Duration = Duration::from_secs(20);
+/// With a long lock delay, that time is this many delays instead, so that they take the same share of the capacity.
+const FIFO_AFTER_DELAYS: u32 = 40;
 /// Everything is forgotten if no caller gives up for this time.
 const MEMORY: Duration = Duration::from_secs(60);
 /// Giving way takes a few round trips. A `wait` that ends within this time could fail meanwhile, although the lock is free.
-pub(super) const TIME_TO_GIVE_WAY: Duration = Duration::from_secs(1);
+const TIME_TO_GIVE_WAY: Duration = Duration::from_secs(1);
 
 /// At which age the callers of one key give up. An age counts from the start of the acquisition.
 #[derive(Debug)]
@@ -41,12 +44,14 @@ pub struct CallerTimeouts {
     /// The ages of the last callers that gave up, the latest first.
     ages: VecDeque<Duration>,
     inferred: Option<Inferred>,
-    /// The newest waiter for which this process has given way.
-    gave_way_for: Option<TaskId>,
+    /// The newest waiter for which this process has given way, and when.
+    gave_way: Option<(TaskId, Mono)>,
 }
 
 #[derive(Debug)]
 struct Inferred {
+    /// The shortest age at which those callers gave up.
+    shortest: Duration,
     /// The ages at which a waiter is near its timeout.
     near_timeout: RangeInclusive<Duration>,
     /// What is left of [`FIFO_AFTER`].
@@ -60,7 +65,7 @@ impl CallerTimeouts {
             return None;
         }
         known.take_if(|known| known.is_stale(cx.now));
-        let empty = || CallerTimeouts { noted_at: cx.now, ages: VecDeque::new(), inferred: None, gave_way_for: None };
+        let empty = || CallerTimeouts { noted_at: cx.now, ages: VecDeque::new(), inferred: None, gave_way: None };
         let known = known.get_or_insert_with(|| Box::new(empty()));
         known.noted_at = cx.now;
         known.ages.truncate(REMEMBERED_AGES - 1);
@@ -69,12 +74,13 @@ impl CallerTimeouts {
     }
 
     /// Infers a timeout if the last ages agree. The latest one must be that of a cancelled body.
-    pub(super) fn infer(&mut self) {
+    pub(super) fn infer(&mut self, lock_delay: Duration) {
         let Some((shortest, longest)) = EVIDENCE.iter().find_map(|(count, factor)| self.range(*count, *factor)) else {
             return;
         };
         let near_timeout = shortest - shortest / 4..=longest + longest / 8;
-        self.inferred = Some(Inferred { near_timeout, hold_left: FIFO_AFTER });
+        let hold_left = FIFO_AFTER.max(lock_delay.saturating_mul(FIFO_AFTER_DELAYS));
+        self.inferred = Some(Inferred { shortest, near_timeout, hold_left });
     }
 
     /// The shortest and the longest of the last `count` ages, if they differ by at most `factor`.
@@ -108,10 +114,23 @@ impl CallerTimeouts {
         self.inferred.as_ref().is_some_and(|inferred| inferred.near_timeout.contains(&age)) && !self.is_stale(now)
     }
 
+    /// Whether a `wait` could end while the process gives way. It does not count if its caller leaves at that age anyway.
+    pub(super) fn risks_wait(&self, oldest: &Waiter, end: Mono, now: Mono) -> bool {
+        let is_before_timeout =
+            |inferred: &Inferred| end.since(oldest.since) < inferred.shortest - inferred.shortest / 20;
+        end <= now.after(TIME_TO_GIVE_WAY) && self.inferred.as_ref().is_some_and(is_before_timeout)
+    }
+
     /// Returns `false` if the process has already given way for the `newest` waiter.
-    pub(super) fn give_way_for(&mut self, newest: TaskId) -> bool {
-        let is_first_time = self.gave_way_for < Some(newest);
-        self.gave_way_for = self.gave_way_for.max(Some(newest));
+    pub(super) fn give_way_for(&mut self, newest: TaskId, now: Mono) -> bool {
+        let is_first_time = self.gave_way.is_none_or(|(former, _)| former < newest);
+        if is_first_time {
+            self.gave_way = Some((newest, now));
+        }
         is_first_time
+    }
+
+    pub(super) fn gave_way_at(&self) -> Option<Mono> {
+        self.gave_way.map(|(_, at)| at)
     }
 }

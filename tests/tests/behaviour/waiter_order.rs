@@ -90,20 +90,27 @@ async fn edits_keep_their_order_after_some_callers_have_left() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_wait_ends_because_one_call_in_50_leaves() {
+async fn no_wait_ends_and_no_call_overtakes_because_one_call_in_50_leaves() {
     let lock = locker();
+    let served = Mutex::new(Vec::new());
     let errors = Mutex::new(Vec::<LockError>::new());
     let start = Instant::now();
     let client = async |seed| {
         let mut random = Random(seed);
         let key = lock.key("key").wait(S(5));
         while start.elapsed() < S(300) {
-            let limit = if random.next(50) == 0 { MS(random.next(3_000)) } else { Duration::MAX };
-            if let Ok(Err(error)) = timeout(limit, key.clone().synchronized(async { sleep(MS(200)).await })).await {
+            let limit = if random.next(50) == 0 { MS(random.next(4_000)) } else { Duration::MAX };
+            let since = Instant::now();
+            let body = async {
+                served.lock().unwrap().push(since);
+                sleep(MS(200)).await;
+            };
+            if let Ok(Err(error)) = timeout(limit, key.clone().synchronized(body)).await {
                 errors.lock().unwrap().push(error);
             }
         }
     };
     join_all((0..20).map(client)).await;
     assert_eq!(errors.lock().unwrap().len(), 0);
+    assert!(served.lock().unwrap().is_sorted());
 }

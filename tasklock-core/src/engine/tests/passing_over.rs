@@ -3,26 +3,27 @@
 use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(8);
+const DELAY: Duration = Duration::from_millis(500);
 
 impl Process {
     /// Lets one caller after the other get the lock, and cancels each body at its age.
-    fn cancel_bodies(&mut self, ages: &[Duration], reports: usize) {
+    fn cancel_bodies(&mut self, ages: &[Duration], reports: usize, delay: Duration) {
         for (task, age) in (1..).zip(ages) {
             let attempt = call(&self.acquire(task));
             self.answer(&attempt, grant(task));
             self.now = self.now.after(*age);
             for _ in 0..reports {
-                self.step(Input::LockDelay { task: TaskId(task), until: self.now.after(MS(500)) });
+                self.step(Input::LockDelay { task: TaskId(task), until: self.now.after(delay) });
             }
             self.release(task);
-            let release = call(&self.wake_after(MS(500)));
+            let release = call(&self.wake_after(delay));
             self.answer(&release, Answer::Released);
         }
     }
 
     fn with_timeout_inferred() -> Self {
         let mut process = Process::new();
-        process.cancel_bodies(&[TIMEOUT; 4], 1);
+        process.cancel_bodies(&[TIMEOUT; 4], 1, DELAY);
         process
     }
 
@@ -48,7 +49,7 @@ fn a_timeout_needs_four_close_ages_or_eight_wide_ones() {
     let wide = [4, 8, 5, 7, 4, 8, 5, 7].map(S);
     for (ages, served) in [(&[TIMEOUT; 3][..], 11), (&wide[..7], 11), (&wide, 12), (&[1, 8, 8, 8].map(S), 11)] {
         let mut process = Process::new();
-        process.cancel_bodies(ages, 1);
+        process.cancel_bodies(ages, 1, DELAY);
         assert_eq!(process.first_served(S(7)), Some(served), "{ages:?}");
     }
 }
@@ -56,14 +57,15 @@ fn a_timeout_needs_four_close_ages_or_eight_wide_ones() {
 #[test]
 fn a_body_that_reports_its_cancellation_twice_counts_once() {
     let mut process = Process::new();
-    process.cancel_bodies(&[TIMEOUT; 3], 2);
+    process.cancel_bodies(&[TIMEOUT; 3], 2, DELAY);
     assert_eq!(process.first_served(S(7)), Some(11));
 }
 
 #[test]
-fn the_order_is_fifo_again_after_20_s_of_holding() {
-    for (held, served) in [(19, 12), (20, 11)] {
-        let mut process = Process::with_timeout_inferred();
+fn the_order_is_fifo_again_after_20_s_or_40_delays_of_holding() {
+    for (delay_ms, held, served) in [(100, 19, 12), (100, 20, 11), (600, 23, 12), (600, 24, 11)] {
+        let mut process = Process::new();
+        process.cancel_bodies(&[TIMEOUT; 4], 1, MS(delay_ms));
         let waiter = process.waiter_with(5, |options| options.renew = Renew::Off);
         let attempt = call(&process.step(Input::Acquire(waiter)));
         process.answer(&attempt, grant(5));
@@ -89,10 +91,12 @@ fn a_process_gives_way_once() {
 }
 
 #[test]
-fn a_process_does_not_give_way_if_a_wait_could_end_meanwhile() {
-    let mut process = Process::with_timeout_inferred();
-    let waiter = process.waiter_with(11, |options| options.wait = Wait::For(MS(7_050)));
-    let attempt = call(&process.step(Input::Acquire(waiter)));
-    process.now = process.now.after(S(7));
-    assert_eq!(granted_to(&process.answer(&attempt, grant(20))), Some(11));
+fn a_process_does_not_give_way_if_a_wait_could_end_meanwhile_and_before_the_timeout() {
+    for (wait, served) in [(MS(7_050), Some(11)), (TIMEOUT, None)] {
+        let mut process = Process::with_timeout_inferred();
+        let waiter = process.waiter_with(11, |options| options.wait = Wait::For(wait));
+        let attempt = call(&process.step(Input::Acquire(waiter)));
+        process.now = process.now.after(S(7));
+        assert_eq!(granted_to(&process.answer(&attempt, grant(20))), served, "{wait:?}");
+    }
 }

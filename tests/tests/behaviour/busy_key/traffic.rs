@@ -11,7 +11,7 @@ use tasklock::{
     Fairness, Lease, LockError, Locker, MemoryLock,
     backend::{AsyncLock, Capabilities},
 };
-use tasklock_tests::{Random, forward};
+use tasklock_tests::{Polled, Random, forward};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout},
@@ -34,6 +34,8 @@ pub(super) struct Traffic {
     pub(super) fairness: Fairness,
     pub(super) wait: Option<Duration>,
     pub(super) hand_off: bool,
+    /// Whether the store has a wait queue.
+    pub(super) queues: bool,
     pub(super) seed: u64,
 }
 
@@ -115,6 +117,7 @@ impl Traffic {
             fairness: Fairness::default(),
             wait: None,
             hand_off: true,
+            queues: true,
             seed: 1,
         }
     }
@@ -139,6 +142,7 @@ impl Service {
         let store = MemoryLock::new();
         let locker = |_| {
             let builder = match traffic.hand_off {
+                _ if !traffic.queues => Locker::builder(Polled::new(store.clone())),
                 true => Locker::builder(store.clone()),
                 false => Locker::builder(WithoutHandOff::new(store.clone())),
             };
