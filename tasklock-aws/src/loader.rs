@@ -38,6 +38,7 @@ const WARN_AFTER: Duration = Duration::from_secs(5);
 pub struct Loader<T> {
     source: &'static str,
     is_usable: fn(&T, Duration) -> bool,
+    is_fresh: fn(&T) -> bool,
     load: Box<dyn Fn() -> BoxFuture<'static, StepResult<T>> + Send + Sync>,
     state: Mutex<State<T>>,
 }
@@ -72,7 +73,13 @@ impl<T: Clone + Send + Sync + 'static> Loader<T> {
         F: Future<Output = StepResult<T>> + Send + 'static,
     {
         let state = Mutex::new(State { last: None, failure: None, loading: None, has_warned: false });
-        Loader { source, is_usable, load: Box::new(move || load().boxed()), state }
+        Loader { source, is_usable, is_fresh: |_| false, load: Box::new(move || load().boxed()), state }
+    }
+
+    /// Starts no refresh while `is_fresh` accepts the credentials. Use this if the source has no cache of its own.
+    #[must_use]
+    pub fn caching_while(self, is_fresh: fn(&T) -> bool) -> Self {
+        Loader { is_fresh, ..self }
     }
 
     /// Returns the credentials, and refreshes them if necessary. After the first successful load, all errors are
@@ -87,7 +94,9 @@ impl<T: Clone + Send + Sync + 'static> Loader<T> {
         let mut has_waited = false;
         // A load may have ended long before this request, so its result is checked like any other.
         loop {
-            if let Some((fresh, _)) = last.as_ref().filter(|(_, at)| at.elapsed() < REFRESH_AFTER) {
+            if let Some((fresh, _)) =
+                last.as_ref().filter(|(it, at)| at.elapsed() < REFRESH_AFTER || (self.is_fresh)(it))
+            {
                 return Ok(fresh.clone());
             }
             let usable =

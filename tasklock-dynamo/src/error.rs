@@ -263,7 +263,7 @@ impl DynamoError {
         match self {
             Self::Throttled { .. } | Self::Conflict { .. } | Self::Unanswered { .. } => true,
             Self::NotSent { passing, .. } => *passing,
-            // `from_reply` begins the message with the code. A retry may find that the credentials were refreshed.
+            // `from_reply` begins the message with the code. The retry gets new credentials.
             Self::Credentials { message } => message.starts_with("ExpiredTokenException: "),
             _ => false,
         }

@@ -1,11 +1,24 @@
-//! Gives the SDK its credentials through a [`Loader`].
+//! Gives the SDK its credentials through a [`Loader`], which also replaces the SDK's cache.
+//!
+//! The SDK's default cache signs with expired credentials for a minute after one failed refresh. Its lazy cache keeps
+//! credentials that AWS has rejected, and lets each call wait for a refresh of its own.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, SystemTime},
+};
 
 use aws_config::provider_config::ProviderConfig;
 use aws_credential_types::{
     Credentials,
     provider::{ProvideCredentials, SharedCredentialsProvider, error::CredentialsError, future},
+};
+use aws_sdk_dynamodb::config::{ConfigBag, ResolveCachedIdentity, RuntimeComponents};
+use aws_smithy_runtime_api::client::identity::{
+    Identity, IdentityFuture, ResolveIdentity as _, SharedIdentityResolver,
 };
 use tasklock_aws::{Charset, Files, Loader, TokenSource, check_credentials, outlasts_request, sdk};
 use tasklock_connect::tls_failure;
@@ -16,6 +29,8 @@ use super::repeat::retry_if;
 
 /// After this time, a load counts as failed, and the next request starts another one.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// The lifetime of credentials without an expiry, as in the SDK. Their source may have replaced them.
+const ASSUMED_LIFETIME: Duration = Duration::from_mins(15);
 
 /// Where the credentials of a client come from.
 pub(super) enum Source {
@@ -25,9 +40,38 @@ pub(super) enum Source {
     Chain(SharedCredentialsProvider, Option<TokenSource>),
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct BackgroundCredentials {
-    loader: Loader<Credentials>,
+    loader: Arc<Loader<Arc<Loaded>>>,
+    /// The credentials that the SDK has got last.
+    current: Arc<Mutex<Option<Arc<Loaded>>>>,
+}
+
+#[derive(Debug)]
+struct Loaded {
+    credentials: Credentials,
+    refresh_at: SystemTime,
+    expiry: SystemTime,
+    /// Whether AWS has answered that they have expired.
+    is_rejected: AtomicBool,
+}
+
+impl Loaded {
+    fn new(credentials: Credentials) -> Self {
+        let now = SystemTime::now();
+        let expiry = credentials.expiry().unwrap_or(now + ASSUMED_LIFETIME);
+        // The rest of the lifetime bridges an outage of the issuer.
+        let refresh_at = now + expiry.duration_since(now).unwrap_or_default() / 2;
+        Loaded { credentials, refresh_at, expiry, is_rejected: AtomicBool::new(false) }
+    }
+
+    fn is_usable(&self) -> bool {
+        outlasts_request(Some(self.expiry)) && !self.is_rejected.load(Ordering::Relaxed)
+    }
+
+    fn is_fresh(&self) -> bool {
+        self.is_usable() && SystemTime::now() < self.refresh_at
+    }
 }
 
 impl Source {
@@ -48,9 +92,32 @@ impl Source {
 impl BackgroundCredentials {
     pub(super) fn new(source: Source) -> Self {
         let source = Arc::new(source);
-        // The SDK requests new credentials minutes before the expiry, and all calls wait for the answer.
-        let is_usable = |old: &Credentials, _| outlasts_request(old.expiry());
-        BackgroundCredentials { loader: Loader::new("the AWS SDK", is_usable, move || load(source.clone())) }
+        let loader = Loader::new("the AWS SDK", |old: &Arc<Loaded>, _| old.is_usable(), move || load(source.clone()));
+        BackgroundCredentials { loader: Arc::new(loader.caching_while(|old| old.is_fresh())), current: Arc::default() }
+    }
+
+    fn reject(&self, rejected: &Credentials) {
+        let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(loaded) = current.as_ref().filter(|loaded| loaded.credentials == *rejected) {
+            loaded.is_rejected.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+impl ResolveCachedIdentity for BackgroundCredentials {
+    fn resolve_cached_identity<'a>(
+        &'a self,
+        resolver: SharedIdentityResolver,
+        components: &'a RuntimeComponents,
+        config: &'a ConfigBag,
+    ) -> IdentityFuture<'a> {
+        IdentityFuture::new(async move { resolver.resolve_identity(components, config).await })
+    }
+
+    fn invalidate(&self, rejected: &Identity, _: &RuntimeComponents, _: &ConfigBag) {
+        if let Some(credentials) = rejected.data() {
+            self.reject(credentials);
+        }
     }
 }
 
@@ -63,11 +130,15 @@ impl ProvideCredentials for BackgroundCredentials {
             true => CredentialsError::provider_error(error.to_string()),
             false => CredentialsError::invalid_configuration(error.to_string()),
         };
-        future::ProvideCredentials::new(async move { self.loader.credentials().await.map_err(for_sdk) })
+        future::ProvideCredentials::new(async move {
+            let loaded = self.loader.credentials().await.map_err(for_sdk)?;
+            *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Some(loaded.clone());
+            Ok(loaded.credentials.clone())
+        })
     }
 }
 
-async fn load(source: Arc<Source>) -> StepResult<Credentials> {
+async fn load(source: Arc<Source>) -> StepResult<Arc<Loaded>> {
     let load_once = || source.load_once();
     // Retry even permanent errors, because a file may be half-written. Skip TLS failures, which the SDK has already
     // retried.
@@ -76,16 +147,12 @@ async fn load(source: Arc<Source>) -> StepResult<Credentials> {
         loaded.map_err(|_| BackendError::transient(format!("no credentials within {LOAD_TIMEOUT:?}")))??;
     check_credentials(credentials.access_key_id(), credentials.session_token(), Charset::Unicode)
         .map_err(BackendError::fatal)?;
-    Ok(credentials)
+    Ok(Arc::new(Loaded::new(credentials)))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{
-        future::pending,
-        sync::atomic::{AtomicBool, Ordering},
-        time::SystemTime,
-    };
+    use std::{future::pending, sync::atomic::AtomicU32};
 
     use aws_credential_types::credential_fn::provide_credentials_fn;
     use tokio::time::sleep;
@@ -116,5 +183,35 @@ mod tests {
         assert!(survives_a_hanging_refresh(Some(Duration::from_mins(15))).await);
         assert!(survives_a_hanging_refresh(None).await);
         assert!(!survives_a_hanging_refresh(Some(Duration::from_secs(10))).await);
+    }
+
+    #[test]
+    fn the_refresh_begins_after_half_of_the_lifetime() {
+        for (minutes, half) in [(Some(360), 10_800), (Some(2), 60), (None, 450)] {
+            let expiry = minutes.map(|minutes| SystemTime::now() + Duration::from_mins(minutes));
+            let loaded = Loaded::new(Credentials::new("test", "hunter2", None, expiry, "test"));
+            let ahead = loaded.expiry.duration_since(loaded.refresh_at).unwrap();
+            assert!((half - 10..=half).contains(&ahead.as_secs()), "{minutes:?}: {ahead:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn fresh_credentials_are_replaced_only_if_aws_rejects_them() {
+        let loads = AtomicU32::new(0);
+        let source = provide_credentials_fn(move || {
+            let key = loads.fetch_add(1, Ordering::Relaxed).to_string();
+            async move { Ok(Credentials::new(key, "hunter2", None, None, "test")) }
+        });
+        let cache = BackgroundCredentials::new(Source::Chain(SharedCredentialsProvider::new(source), None));
+        let later = async || {
+            sleep(Duration::from_secs(10)).await;
+            cache.provide_credentials().await.unwrap()
+        };
+        let first = later().await;
+        assert_eq!([later().await, later().await].map(|it| it == first), [true; 2]);
+        cache.reject(&first);
+        assert_eq!(later().await.access_key_id(), "1");
+        cache.reject(&first);
+        assert_eq!(later().await.access_key_id(), "1", "a late rejection concerns only the old credentials");
     }
 }
