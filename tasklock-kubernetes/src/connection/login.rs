@@ -34,7 +34,10 @@ const HINT: &str = "check the kubeconfig's user with `kubectl auth whoami`";
 /// `is_urgent` login may prompt, because the terminal may be in other use.
 pub(super) async fn log_in(user: &mut AuthInfo, is_urgent: bool) -> StepResult<Option<Timestamp>> {
     let has_password = user.username.is_some() && user.password.is_some();
-    let has_other = user.auth_provider.is_some() || has_password || user.token.is_some() || user.token_file.is_some();
+    let has_token = user.token.is_some() || user.token_file.is_some();
+    let has_certificate = (user.client_certificate.is_some() || user.client_certificate_data.is_some())
+        && (user.client_key.is_some() || user.client_key_data.is_some());
+    let has_other = user.auth_provider.is_some() || has_password || has_token || has_certificate;
     let Some(program) = user.exec.take().filter(|_| !has_other) else { return Ok(None) };
     let name = program.command.as_deref().ok_or_else(|| config_error(format!("`exec` has no `command`: {HINT}")))?;
     let output = run(name, &program, is_urgent).await?;

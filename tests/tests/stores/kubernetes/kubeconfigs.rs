@@ -114,6 +114,8 @@ async fn an_empty_string_is_a_missing_value() {
         json!({ "tokenFile": "token-of-admin" }),
         json!({ "client-certificate": "admin.pem", "client-key": "admin.key" }),
         json!({ "exec": plugin }),
+        // As with kubectl, a certificate makes the plugin needless.
+        json!({ "client-certificate": "admin.pem", "client-key": "admin.key", "exec": { "command": "missing" } }),
     ] {
         for name in OF_USER.split(' ') {
             user.as_object_mut().unwrap().entry(name).or_insert("".into());
