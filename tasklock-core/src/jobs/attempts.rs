@@ -94,7 +94,11 @@ pub(super) async fn attempt<T, E, F: Future<Output = Result<T, Failed<E>>>, N: F
         let backoff = async {
             warn(text);
             join!(sleep(backoff), async { _ = note(failures).await });
-            is_paused().await
+            let is_paused = is_paused().await;
+            if is_paused {
+                warn("the job will not be retried, because it is paused".to_owned());
+            }
+            is_paused
         };
         let is_over = select! { biased; () = &mut end => true, is_paused = backoff => is_paused };
         if is_over {

@@ -167,7 +167,10 @@ impl Job {
         };
         // Read after the break, because a slow run may have stored its start only during the watch.
         if let Some(start) = self.stored_status().await?.unfinished() {
-            self.change_pauses(|record| record.extend_back_to(start.tick.min(start.began))).await?;
+            // The repeat of an old tick must not turn the ticks since then into paused ones.
+            let is_repeat = start.done > start.tick;
+            let from = if is_repeat { start.began } else { start.tick.min(start.began) };
+            self.change_pauses(|record| record.extend_back_to(from)).await?;
         }
         Ok(is_broken)
     }

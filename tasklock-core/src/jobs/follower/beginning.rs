@@ -56,6 +56,11 @@ impl Follower<'_> {
         }
         let stored = Timetable { status: &status, ticks: &ticks, pauses: &pauses, now: self.stored_now() };
         let first_open = stored.first_open_tick();
+        if let Some(first) = first_open.filter(|first| Some(*first) < latest)
+            && self.has_backlog(&status).await
+        {
+            return Ok(Beginning { tick: Some(first), has_worked: true, resumes: true });
+        }
         let beginning = match latest {
             Some(latest) if *catch_up && self.may_catch_up(latest, &stored) => {
                 Beginning { tick: Some(latest), has_worked: false, resumes: false }
@@ -69,6 +74,15 @@ impl Follower<'_> {
             self.report_left_out(first, kept);
         }
         Ok(beginning)
+    }
+
+    /// Returns whether a living instance runs a tick, and has the open ones behind it. Beginning at the latest tick would
+    /// overtake them.
+    async fn has_backlog(&self, status: &Status) -> bool {
+        let Some(run) = &status.running else { return false };
+        let lock = self.plan.job.lock();
+        let state = async { lock.locker()?.inspect(lock.wanted()?.0).await };
+        state.await.is_ok_and(|state| state.holder.is_some_and(|holder| holder.owner.name() == run.owner.name()))
     }
 
     fn may_catch_up(&self, latest: SystemTime, stored: &Timetable<'_>) -> bool {

@@ -37,7 +37,7 @@ impl Run<'_> {
         let run = failure.start.run;
         let doublings = failure.of_tick().ended.saturating_sub(1);
         let whole = FIRST_BACKOFF.saturating_mul(2_u32.saturating_pow(doublings)).min(LONGEST_BACKOFF);
-        // Whole seconds, so that a test on backoffd time takes the same steps in each run.
+        // Whole seconds, so that a test on paused time takes the same steps in each run.
         let age = Duration::from_secs(self.clock().saturating_sub(failure.ended?) / 1_000);
         let backoff = whole.saturating_sub(age).min(self.wait_left().unwrap_or(whole));
         let ends = self.clock().saturating_add((backoff + FIRST_BACKOFF).as_millis() as u64);

@@ -162,6 +162,38 @@ async fn a_stopped_run_has_failed_and_no_instance_restarts_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn stopping_the_repeat_of_an_old_tick_hides_no_missed_tick() {
+    let clock = Clock::start(1).await;
+    let ((lock, _, store), runs) = (faulty(), Runs::default());
+    let scheduler = runs.start(clock.schedule(&lock), succeeds);
+    clock.until(25).await;
+    scheduler.abort();
+    clock.until(55).await;
+    let repeat = other(&store).once("job", tick(0));
+    let (repeated, _) = join!(repeat.run(pending::<()>()), async {
+        clock.until(56).await;
+        assert!(lock.job("job").stop("").await.unwrap().is_told_to_stop);
+    });
+    assert!(repeated.is_err() && lock.job("job").unpause().await.unwrap());
+    assert_eq!(status(&lock).await.schedule.unwrap().next_due, Some(tick(30)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_instance_that_starts_during_a_long_run_keeps_the_order_of_ticks() {
+    let clock = Clock::start(1).await;
+    let (store, runs) = (MemoryLock::new(), Runs::default());
+    let old = clock.schedule(&other(&store)).until(sleep(35 * MINUTE));
+    runs.start(old, || async {
+        sleep(26 * MINUTE).await;
+        Ok(())
+    });
+    clock.until(32).await;
+    runs.start(clock.schedule(&other(&store)), succeeds);
+    clock.until(41).await;
+    assert_eq!(runs.all(), [10, 20, 30, 40]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_stop_leaves_a_parked_ticket() {
     let (lock, ..) = faulty();
     _ = lock.once("job", tick(0)).run(async {}).await.unwrap();
