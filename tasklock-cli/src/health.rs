@@ -127,11 +127,13 @@ pub(crate) fn forgotten_pause(status: &JobStatus, tolerance: Tolerance) -> Optio
     (pause.since.elapsed().ok()? > tolerance.max_pause).then(|| paused(pause))
 }
 
-/// Only a version that ignores pauses leaves the list of runs empty. Another version may begin the run that `pause` has named.
+/// Only a version that ignores pauses leaves its run out of the list. Another version may begin the run that `pause` has named.
 pub(crate) fn ignored_pause(status: &JobStatus) -> Option<String> {
-    let since = status.pause.as_ref().filter(|_| status.runs.is_empty())?.since;
+    let since = status.pause.as_ref()?.since;
     let starts = status.running.iter().chain(status.last_failure.iter().map(|failure| &failure.start));
-    let done = status.last_run.iter().filter_map(|run| Some((run.ended?.checked_sub(run.took?)?, run.owner.as_ref()?)));
+    let starts = starts.filter(|start| status.runs.iter().all(|run| run.began != start.began));
+    let done = status.last_run.iter().filter(|_| status.runs.is_empty());
+    let done = done.filter_map(|run| Some((run.ended?.checked_sub(run.took?)?, run.owner.as_ref()?)));
     let (_, owner) = starts.map(|start| (start.began, &start.owner)).chain(done).find(|(began, _)| *began > since)?;
     Some(format!("has run in its pause on {}, which has tasklock 0.3.0 or older", owner.name()))
 }
