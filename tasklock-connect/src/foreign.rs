@@ -162,7 +162,7 @@ pub(super) fn may_drop(store: Store, parameter: &Parameter) -> Result<bool, Stri
 /// from `"$URL?prefix=staging"`, if the URL already has a parameter. `known` has the parameters of this address's backend.
 pub(super) fn swallowed<'a>(store: Store, parameter: &'a Parameter, known: &[&str]) -> Option<&'a str> {
     let Parameter { name, value, .. } = parameter;
-    // Any text is a valid password or prefix, and takes effect as it is.
+    // Any text is a valid password. A prefix with `?` has an error of its own.
     if name == "prefix" || parameter.is_secret() && name != "options" {
         return None;
     }
