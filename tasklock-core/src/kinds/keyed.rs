@@ -10,7 +10,7 @@ use crate::{
         guard::Guard,
         lease::Lease,
         locker::Locker,
-        synchronized::{synchronized, unless_held},
+        synchronized::{check_body, synchronized, unless_held},
     },
     mode::Mode,
     options::{Options, setters},
@@ -114,7 +114,10 @@ impl Locker {
         body: F,
     ) -> impl Future<Output = Result<F::Output, LockError>> {
         let body = Box::pin(body);
-        async move { self.key(key).synchronized_with(|_| body).await }
+        async move {
+            check_body::<F>()?;
+            self.key(key).synchronized_with(|_| body).await
+        }
     }
 
     /// Runs `body` under the lock of `key`, in a task of its own. The task keeps the lock until `body` ends, even if
@@ -162,7 +165,10 @@ impl Locker {
         F: Future<Output: Send + 'static> + Send + 'static,
     {
         let body = Box::pin(body);
-        async move { self.key(key).synchronized_detached_with(|_| body).await }
+        async move {
+            check_body::<F>()?;
+            self.key(key).synchronized_detached_with(|_| body).await
+        }
     }
 
     /// Runs `body` under the lock of `key` if the lock is free. Returns `None`, without running `body`, if it is held.
@@ -193,7 +199,10 @@ impl Locker {
         body: F,
     ) -> impl Future<Output = Result<Option<F::Output>, LockError>> {
         let body = Box::pin(body);
-        async move { self.key(key).try_synchronized_with(|_| body).await }
+        async move {
+            check_body::<F>()?;
+            self.key(key).try_synchronized_with(|_| body).await
+        }
     }
 
     /// [`synchronized_detached`](Locker::synchronized_detached) without waiting. Returns `None`, without running
@@ -215,7 +224,10 @@ impl Locker {
         F: Future<Output: Send + 'static> + Send + 'static,
     {
         let body = Box::pin(body);
-        async move { self.key(key).try_synchronized_detached_with(|_| body).await }
+        async move {
+            check_body::<F>()?;
+            self.key(key).try_synchronized_detached_with(|_| body).await
+        }
     }
 
     /// Runs `body` under the lock of `key`, and passes it the [`Lease`]: for example, to send the fencing token to a

@@ -1,6 +1,6 @@
 //! Support for the code that `#[synchronized]` generates, in addition to the public API.
 
-use std::{fmt, marker::PhantomData, ops::Deref, sync::Arc};
+use std::{fmt, marker::PhantomData, ops::Deref, pin::Pin, sync::Arc};
 
 use tokio::sync::SetOnce;
 
@@ -11,7 +11,7 @@ use crate::{
         encode::LockKey,
         name::{InvalidKey, Key},
     },
-    locker::{locker::Locker, scope::default_locker},
+    locker::{locker::Locker, scope::default_locker, synchronized::check_body},
     locks::{AllKeys, KeyLock, ReentrantKey},
 };
 
@@ -53,6 +53,12 @@ pub fn reentrant(lock: KeyLock, owner: &(impl fmt::Display + ?Sized)) -> Reentra
 /// Runs the statements of a function, and catches their `return`. The bound lets the result borrow from the arguments.
 pub fn call<T>(body: impl FnOnce() -> T) -> T {
     body()
+}
+
+/// Fails if the future that a function has returned is a spawned task.
+#[inline(always)]
+pub fn check_boxed_body<F>(_: &Pin<Box<F>>) -> Result<(), LockError> {
+    check_body::<F>()
 }
 
 /// Passes the lease to an async block that was created before the lock was acquired. Implements the option `guard`.

@@ -1,9 +1,14 @@
-//! The log names code that runs, but excludes nothing or hangs.
+//! An error or the log names code that runs, but excludes nothing or hangs.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use tasklock::{LockError, testing::Op};
 use tasklock_tests::{faulty, logged};
-use tokio::{task::yield_now, time::sleep};
+use tokio::{
+    spawn,
+    task::{spawn_blocking, yield_now},
+    time::sleep,
+};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const ENDS_AT_ONCE: &str = "keeps finishing immediately";
@@ -75,4 +80,36 @@ async fn a_long_wait_says_that_its_own_task_has_the_guard() {
     let _guard = third.clone().acquire().await.unwrap();
     tokio::spawn(async move { third.acquire().await.unwrap_err() }).await.unwrap();
     assert_eq!((log.count("still waiting"), log.count("the same task has acquired")), (3, 2), "{:?}", log.lines());
+}
+
+#[tokio::test]
+async fn a_spawned_task_is_no_body() {
+    let (lock, faults, _) = faulty();
+    let task = || spawn(async {});
+    let results: [Result<(), LockError>; _] = [
+        lock.synchronized("job", spawn_blocking(|| 7)).await.map(drop),
+        lock.try_synchronized("job", task()).await.map(drop),
+        lock.synchronized_detached("job", task()).await.map(drop),
+        lock.try_synchronized_detached("job", task()).await.map(drop),
+        lock.key("job").synchronized(task()).await.map(drop),
+        lock.all(["a", "b"]).try_synchronized(task()).await.map(drop),
+        lock.any(["a", "b"]).synchronized_detached(task()).await.map(drop),
+        lock.reentrant("job", "owner").try_synchronized_detached(task()).await.map(drop),
+    ];
+    for result in results {
+        let error = result.unwrap_err();
+        let advice = ["already runs without the lock", "async { spawn_blocking(work).await }"];
+        assert!(!error.is_retryable() && advice.iter().all(|part| error.to_string().contains(part)), "{error}");
+    }
+    assert_eq!(faults.count(Op::TryAcquire), 0);
+}
+
+#[tokio::test]
+async fn a_body_may_spawn_a_task() {
+    let (lock, ..) = faulty();
+    lock.synchronized("job", async { spawn(async {}).await }).await.unwrap().unwrap();
+    lock.synchronized_with("job", |_| spawn_blocking(|| ())).await.unwrap().unwrap();
+    lock.key("job").synchronized_detached_with(|_| spawn(async {})).await.unwrap().unwrap();
+    // The name of this body's type contains that of the handle.
+    lock.synchronized("job", std::future::ready(spawn(async {}))).await.unwrap().await.unwrap();
 }
