@@ -28,7 +28,18 @@ impl Expansion {
         }
         let mut statements = body.stmts.clone();
         let (cell, share_cell) = self.pass_lease(&mut statements);
-        let locked = boxed(self.wrap(&self.terms(), !cell.is_empty()));
+        let passes_lease = !cell.is_empty();
+        let mut held = self.run_future(&self.terms(), passes_lease);
+        if !is_boxed {
+            let error = hidden("error");
+            held = quote! {
+                match #krate::__private::check_boxed_body(&#future) {
+                    ::core::result::Result::Ok(()) => #held,
+                    ::core::result::Result::Err(#error) => ::core::result::Result::Err(#error),
+                }
+            };
+        }
+        let locked = boxed(self.future_of(&held, passes_lease));
         // The inner braces have the macro's span, so that no lint reports unnecessary braces.
         let inner = quote!({ #(#statements)* });
         let block = quote_spanned!(self.braces=> { #inner });
@@ -53,7 +64,8 @@ impl Expansion {
         let take = self.take_lock(&self.terms());
         let lease = self.lease();
         let edge = self.return_edge(Some(returns));
-        let block = quote_spanned!(self.braces=> { #edge #body });
+        let captures = &self.carried.in_body;
+        let block = quote_spanned!(self.braces=> { #edge #captures #body });
         let first = quote! {
             #take
             let #made = #lock.blocking().synchronized_with(move |#lease| #block);

@@ -32,6 +32,11 @@ impl Ctxt {
 
 /// Returns `, did you mean …?` if a candidate differs only by a typo. Otherwise, the text is empty.
 pub(crate) fn did_you_mean<'a>(written: &str, candidates: impl IntoIterator<Item = &'a str>) -> String {
+    closest(written, candidates).map_or_else(String::new, |candidate| format!(", did you mean `{candidate}`?"))
+}
+
+/// Returns the candidate that differs only by a typo.
+pub(crate) fn closest<'a>(written: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let tolerated = (written.chars().count() / 3).clamp(1, 3);
     let closest = candidates
         .into_iter()
@@ -41,7 +46,7 @@ pub(crate) fn did_you_mean<'a>(written: &str, candidates: impl IntoIterator<Item
             *distance <= tolerated && *distance < candidate.chars().count()
         })
         .min_by_key(|(distance, _)| *distance);
-    closest.map_or_else(String::new, |(_, candidate)| format!(", did you mean `{candidate}`?"))
+    closest.map(|(_, candidate)| candidate)
 }
 
 #[cfg(test)]

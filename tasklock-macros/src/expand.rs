@@ -15,8 +15,9 @@ use syn::ext::IdentExt;
 use syn::{LitStr, Type};
 
 use crate::attr::Args;
-use crate::carried::{Carried, carry};
+use crate::carried::carry;
 use crate::ctxt::Ctxt;
+use crate::dropped::{Surroundings, capture};
 use crate::function::{Function, Kind};
 use crate::key::Key;
 use crate::locked::{Answer, Expansion};
@@ -55,7 +56,9 @@ fn try_synchronized(args: TokenStream, item: TokenStream) -> syn::Result<TokenSt
     cx.finish()?;
     let probe =
         Attribute { args: &args, keys: &keys, all: all.as_deref().unwrap_or_default(), names: &names }.check()?;
-    let carried = if args.detach.is_given() { carry(&mut function, &args) } else { Carried::default() };
+    let around = Surroundings::new(&function, &args, keys.iter().chain(all.iter().flatten()), &probe);
+    let carried =
+        if args.detach.is_given() { carry(&mut function, &args, &around) } else { capture(&mut function, &around) };
     let expansion = Expansion {
         krate: args.krate(),
         lock: Ident::new("__tasklock_lock", Span::mixed_site()),

@@ -9,7 +9,7 @@ use syn::ext::IdentExt;
 use syn::parse::Parser;
 use syn::{Ident, Index, LitStr, Member};
 
-use crate::ctxt::{Ctxt, did_you_mean};
+use crate::ctxt::{Ctxt, closest, did_you_mean};
 use crate::names::{Declared, Names};
 
 /// A valid key literal.
@@ -108,6 +108,11 @@ impl Access {
         Ok(Self { text: text.to_owned(), span, root, fields, declared })
     }
 
+    /// Whether the value is a whole parameter, and not a field.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.fields.is_empty()
+    }
+
     /// The parameter, or `self`.
     pub(crate) fn root(&self) -> &Ident {
         &self.root
@@ -158,14 +163,23 @@ impl Access {
 /// Why a literal names no parameter or field.
 enum Fault {
     NoReceiver,
-    Unknown { name: String, hint: String, close: bool },
-    NotAPath { hint: String },
+    /// `renamed` is the likeliest new name of the parameter.
+    Unknown {
+        name: String,
+        hint: String,
+        close: bool,
+        renamed: Option<String>,
+    },
+    NotAPath {
+        hint: String,
+    },
     NotAField(String),
 }
 
 impl Fault {
     fn unknown(text: &str, first: &str, names: &Names) -> Self {
         let mut candidates: Vec<String> = names.params.iter().map(|p| p.unraw().to_string()).collect();
+        let renamed = new_name(first, &candidates);
         if names.receiver.is_some() {
             candidates.push("self".to_owned());
         }
@@ -173,7 +187,7 @@ impl Fault {
         if text.split('.').all(is_name) {
             let close = !hint.is_empty();
             let hint = if close { hint } else { listed(&candidates) };
-            Self::Unknown { name: first.to_owned(), hint, close }
+            Self::Unknown { name: first.to_owned(), hint, close, renamed }
         } else {
             Self::NotAPath { hint }
         }
@@ -186,10 +200,21 @@ impl Fault {
                 "\"{text}\" names no parameter, so every call would share one lock{hint}; put a parameter in braces, as in \
                  \"team={{team}}\", or write `key = \"{text}\"` if you want one lock for all calls"
             ),
-            Self::Unknown { name, hint, close: false } => {
-                format!(
-                    "there is no parameter named `{name}`{hint}; if you want one lock for all calls, write `key = \"{text}\"`"
-                )
+            Self::Unknown { name, hint, close, renamed } => {
+                let mut message = format!("there is no parameter named `{name}`");
+                // This advice comes first, because after any other one, old and new instances no longer exclude each other.
+                if let Some(renamed) = renamed {
+                    let value = text.replacen(&name, &renamed, 1);
+                    message += &format!("; if it was renamed, write `\"{text}={{{value}}}\"`, which keeps the key");
+                    if close {
+                        message += "; otherwise";
+                    }
+                }
+                message += &hint;
+                if !close {
+                    message += &format!("; if you want one lock for all calls, write `key = \"{text}\"`");
+                }
+                message
             }
             fault => fault.in_template(text),
         }
@@ -297,6 +322,15 @@ fn member(text: &str, span: Span) -> Option<Member> {
     }))
 }
 
+/// Returns the likeliest new name of the parameter `former`, or a placeholder. Returns `None` if there are no parameters.
+fn new_name(former: &str, parameters: &[String]) -> Option<String> {
+    let all = || parameters.iter().map(String::as_str);
+    let extended = || all().find(|name| name.contains(former));
+    let only = || all().next().filter(|_| parameters.len() == 1);
+    let name = closest(former, all()).or_else(extended).or_else(only).unwrap_or("new_name");
+    (!parameters.is_empty()).then(|| name.to_owned())
+}
+
 fn listed(candidates: &[String]) -> String {
     if candidates.is_empty() {
         return "; the function takes none".to_owned();
@@ -359,11 +393,16 @@ mod tests {
 
     #[test]
     fn a_literal_must_name_a_parameter() {
-        assert_eq!(refusal("tema"), "there is no parameter named `tema`, did you mean `team`?");
-        assert_eq!(refusal("tema.id"), "there is no parameter named `tema`, did you mean `team`?");
+        assert_eq!(
+            refusal("tema"),
+            "there is no parameter named `tema`; if it was renamed, write `\"tema={team}\"`, which keeps the key; \
+             otherwise, did you mean `team`?"
+        );
+        assert!(refusal("tema.id").ends_with("did you mean `team`?"));
         assert_eq!(
             refusal("document"),
-            "there is no parameter named `document`; available: `team`, `req`, `pair`, `type`, `self`; \
+            "there is no parameter named `document`; if it was renamed, write `\"document={new_name}\"`, which keeps the key; \
+             available: `team`, `req`, `pair`, `type`, `self`; \
              if you want one lock for all calls, write `key = \"document\"`"
         );
         assert_eq!(
@@ -377,6 +416,22 @@ mod tests {
         }
         assert!(refusal("team ").contains("did you mean `team`?"));
         assert!(refusal("").starts_with("the key is empty"));
+    }
+
+    #[test]
+    fn the_first_advice_for_a_renamed_parameter_keeps_the_key() {
+        for (parameters, literal, advice) in [
+            ("amount: u8, account_id: u8", "account", "account={account_id}"),
+            ("&self, tenant: u8", "team", "team={tenant}"),
+            ("users: u8, force: bool", "user", "user={users}"),
+            ("document: Doc, force: bool", "doc.id", "doc.id={document.id}"),
+        ] {
+            let function = format!("async fn f({parameters}) {{}}");
+            let message = parse_in(&function, literal).unwrap_err();
+            assert_eq!(message.split('"').nth(1), Some(advice), "{message}");
+            assert!(message.contains("keeps the key"), "{message}");
+            assert!(parse_in(&function, advice).unwrap().starts_with(&format!("\"{literal}=\"<")));
+        }
     }
 
     #[test]

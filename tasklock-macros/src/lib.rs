@@ -10,6 +10,7 @@ mod attr;
 mod carried;
 mod ctxt;
 mod derive;
+mod dropped;
 mod early;
 mod exits;
 mod expand;

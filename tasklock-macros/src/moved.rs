@@ -111,7 +111,8 @@ pub(crate) fn is_shadowed(name: &Ident, body: &Block) -> bool {
     uses.hidden
 }
 
-fn is_used(name: &Ident, body: &Block) -> bool {
+/// Whether the body uses the parameter or one of its fields, and does not shadow it.
+pub(crate) fn is_used(name: &Ident, body: &Block) -> bool {
     let mut uses = Uses { counts_fields: true, ..Uses::of(name) };
     uses.visit_block(body);
     uses.found().is_some()

@@ -60,6 +60,16 @@ pub(crate) fn borrows(parameter: &FnArg) -> bool {
     find.0
 }
 
+/// Whether the type shows that dropping a value does nothing but free memory.
+pub(crate) fn has_no_effect_on_drop(ty: &Type) -> bool {
+    const PLAIN: &str = "String bool char f32 f64 i8 i16 i32 i64 i128 isize u8 u16 u32 u64 u128 usize";
+    match bare(ty) {
+        Type::Reference(_) => true,
+        Type::Path(ty) => PLAIN.split(' ').any(|name| ty.path.is_ident(name)),
+        _ => false,
+    }
+}
+
 /// Replaces `impl Trait` by `_`, because a body cannot name that type.
 pub(crate) fn erase_impl_trait(ty: &Type) -> Type {
     struct Erase;

@@ -6,6 +6,7 @@
 mod child;
 mod macro_default;
 mod macro_detach;
+mod macro_drops;
 mod macro_functions;
 mod macro_futures;
 mod macro_keys;
