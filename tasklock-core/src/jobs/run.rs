@@ -423,13 +423,19 @@ impl<'a> Run<'a> {
         if let Some(result) = result {
             return RunPhase::Recording(guard, Finished { start, took: began.elapsed(), result });
         }
+        let (driver, lease) = (guard.driver().clone(), guard.lease().clone());
         drop(guard);
         let lost = held.err().unwrap_or(LockError::ShutDown);
         // Store the failure only after `max_hold`. After any other loss the store may be down, and a start without an
         // end already shows the failure in the history.
         if matches!(lost, LockError::Lost { reason: LossReason::MaxHold, .. }) {
             let verdict = Verdict { cause: FailureCause::MaxHold, is_unfinished: false };
+            let released = Box::pin(driver.until_delayed_release(&lease.0));
             _ = Box::pin(self.conclude(&start, began.elapsed(), Some(verdict))).await;
+            // The process may exit next, and would leave the lock taken for its ttl.
+            if self.lock.body_options().release == ReleaseMode::Await {
+                released.await;
+            }
         }
         RunPhase::Ended(Err(lost.into()))
     }

@@ -221,3 +221,33 @@ async fn a_shutdown_waits_for_a_guard_that_flushes_after_its_loss() {
     assert_eq!((drained.lost, drained.left, drained.unconfirmed), (1, 0, 0));
     assert!(store.is_empty(), "{store:?}");
 }
+
+/// The program may exit next, and then no task would be left to send a deferred release.
+#[tokio::test(start_paused = true)]
+async fn a_job_that_reaches_its_max_hold_returns_after_its_release() {
+    for waiters in [0, 1000] {
+        let (lock, faults, store) = faulty();
+        faults.always(Op::Release, Fault::DelayRequest(MS(50)));
+        let start = Instant::now();
+        let job = lock.once("job", DAY).max_hold(MS(100));
+        let enqueue = async {
+            sleep(MS(1)).await;
+            (0..waiters).map(|_| tokio::spawn(lock.key("job").synchronized(sleep(MS(1))))).collect::<Vec<_>>()
+        };
+        let (cut, _waiters) = tokio::join!(job.run(pending::<()>()), enqueue);
+        assert!(matches!(cut, Err(LockError::Lost { reason: LossReason::MaxHold, .. })), "{cut:?}");
+        assert!((MS(150) + DELAY..MS(200) + DELAY).contains(&start.elapsed()), "{:?}", start.elapsed());
+        assert!(waiters > 0 || other(&store).inspect("job").await.unwrap().is_free());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_that_reaches_its_max_hold_waits_only_briefly_for_a_store_that_fails() {
+    for fault in [Fault::Hang, Fault::Refuse] {
+        let (lock, faults, _) = faulty();
+        faults.always(Op::Release, fault);
+        let start = Instant::now();
+        lock.once("job", DAY).max_hold(MS(100)).run(pending::<()>()).await.unwrap_err();
+        assert!(start.elapsed() < MS(2200) + DELAY, "{:?}", start.elapsed());
+    }
+}
