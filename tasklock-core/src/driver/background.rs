@@ -4,9 +4,9 @@
 use std::{
     convert::Infallible,
     fmt,
-    sync::{Mutex, mpsc},
+    sync::{Mutex, OnceLock, mpsc},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use tokio::{
@@ -23,6 +23,9 @@ pub(crate) struct Background {
     /// The release for which a drop's wait has timed out. Until it ends, other drops do not wait, so an outage delays
     /// the program only once.
     pub(crate) overdue_release: Mutex<Option<CancellationToken>>,
+    /// Set when the drop of the locker's last guard or clone begins to wait for releases. The wait of a blocking guard
+    /// follows that one, and has the same deadline.
+    pub(crate) last_drop_deadline: OnceLock<Instant>,
     _end: oneshot::Sender<()>,
 }
 
@@ -70,7 +73,7 @@ impl Background {
             drop(witness);
         };
         thread::Builder::new().name("tasklock".to_owned()).spawn(run).map_err(|_| LockError::NoRuntime)?;
-        Ok(Background { handle, overdue_release: Mutex::default(), _end: end })
+        Ok(Background { handle, overdue_release: Mutex::default(), last_drop_deadline: OnceLock::new(), _end: end })
     }
 }
 

@@ -1,6 +1,12 @@
 //! A synchronous program exits directly after it has dropped its guard.
 
-use std::{env, future::ready, process::Command, sync::LazyLock, time::Duration};
+use std::{
+    env,
+    future::ready,
+    process::Command,
+    sync::LazyLock,
+    time::{Duration, Instant},
+};
 
 use tasklock::{Ticket, blocking};
 use tasklock_tests::{
@@ -41,4 +47,17 @@ fn the_lock_is_free_or_parked_when_the_process_has_ended() {
         let is_parked = lock.inspect(kind).unwrap().holder.map(|holder| holder.owner.is_parked());
         assert_eq!(is_parked, (kind == "ticket").then_some(true), "{kind}");
     }
+}
+
+/// The drop of the locker's last guard and the drop of a blocking guard both wait for the release, at most for 2 s.
+#[test]
+fn the_last_guard_waits_only_once_for_a_server_that_hangs() {
+    let server = RedisServer::start();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let proxy = runtime.block_on(Proxy::to(server.port()));
+    let guard = blocking::connect(server.url_at(proxy.port())).unwrap().acquire("job").unwrap();
+    proxy.freeze();
+    let start = Instant::now();
+    drop(guard);
+    assert_eq!(start.elapsed().as_secs(), 2, "{:?}", start.elapsed());
 }
