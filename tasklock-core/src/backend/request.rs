@@ -355,6 +355,7 @@ impl ReleaseReply {
 pub enum Event {
     /// The lease with this ID is lost. Core notifies its holder.
     Lost(LeaseId, LossReason),
-    /// Notifications may be lost, for example after a reconnection. Core makes every waiter try again.
+    /// Notifications may be lost, for example after a reconnection. Core makes every waiter try again, and
+    /// renews every lease. It does so at most once a second.
     Recheck,
 }

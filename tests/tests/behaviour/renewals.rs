@@ -443,3 +443,16 @@ async fn shared_renewals_are_no_more_frequent() {
     sleep(TTL / 3 * 99 + Duration::from_secs(5)).await;
     assert_eq!(faults.count(Op::Renew), 100);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_of_rechecks_renews_a_lease_once_a_second_and_after_the_last_one() {
+    let (lock, faults, _) = faulty();
+    let _guard = lock.acquire("job").await.unwrap();
+    for _ in 0..250 {
+        faults.recheck();
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    assert_eq!(faults.count(Op::Renew), 3);
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert_eq!(faults.count(Op::Renew), 4);
+}

@@ -4,6 +4,7 @@ mod conformance;
 mod failover;
 mod many;
 mod pools;
+mod redirections;
 pub(crate) mod slots;
 
 use tasklock_tests::{servers::RedisCluster, shared_tests};

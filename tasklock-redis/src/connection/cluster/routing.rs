@@ -117,9 +117,10 @@ impl Cluster {
                 Some(Redirect::Ask(_)) => {}
                 None => return self.recheck_map_after(answer),
             }
-            if let Err(redirected) = answer {
-                error = BackendError::transient(redirected.to_string());
-            }
+            error = BackendError::transient(format!(
+                "redis: the nodes of the cluster redirect a request to each other, among them {master}; if that persists, \
+                 run `redis-cli --cluster check`"
+            ));
         }
         self.recheck_map_after(Err(error))
     }
