@@ -4,13 +4,13 @@ use std::{
     collections::BTreeMap,
     sync::{
         Mutex,
-        atomic::{AtomicU32, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
 };
 
 use tasklock_core::__private::lock;
 
-/// An outage can end one session during a check. From this many in a row, the check counts as the cause.
+/// An outage can end one session during a check. From this many in a row, the check may be the cause.
 const SUSPICIOUS_SESSIONS: u32 = 2;
 
 #[derive(Debug, Default)]
@@ -19,6 +19,8 @@ pub(crate) struct History {
     prefixes: Mutex<BTreeMap<String, Past>>,
     /// How many sessions have ended during a check, since a check last had an answer.
     ended_sessions: AtomicU32,
+    /// Whether one of them had answered an attempt just before. Otherwise, the server may stop all scripts alike.
+    has_answered_attempt: AtomicBool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -45,6 +47,11 @@ impl History {
 
     pub(super) fn note_answer(&self) {
         self.ended_sessions.store(0, Relaxed);
+        self.has_answered_attempt.store(false, Relaxed);
+    }
+
+    pub(super) fn note_silence_after_attempt(&self) {
+        self.has_answered_attempt.store(true, Relaxed);
     }
 
     pub(crate) fn note_end_during_check(&self) {
@@ -54,5 +61,10 @@ impl History {
     /// Returns whether the server admits new connections, but each one ends at the check.
     pub(super) fn check_ends_sessions(&self) -> bool {
         self.ended_sessions.load(Relaxed) >= SUSPICIOUS_SESSIONS
+    }
+
+    /// Returns whether each session ends at the check, although the server answers other scripts that write.
+    pub(super) fn only_check_ends_sessions(&self) -> bool {
+        self.check_ends_sessions() && self.has_answered_attempt.load(Relaxed)
     }
 }

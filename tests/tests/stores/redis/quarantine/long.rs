@@ -1,11 +1,11 @@
-//! Sentinel and Cluster.
+//! Sentinel, Cluster, and the pause of a planned failover.
 
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
 use tasklock::{Locker, redis::Value};
 use tasklock_tests::{
-    eventually,
+    eventually, logged,
     servers::{RedisCluster, RedisSentinels, RedisServer, program, run},
     soon,
 };
@@ -182,4 +182,23 @@ async fn a_resharding_keeps_10_000_locks_and_starts_no_quarantine() {
         }
     }
     try_join_all(guards.into_iter().map(|guard| guard.release())).await.unwrap();
+}
+
+/// The pause stops the check like any other script, so switching the check off would not help.
+#[tokio::test]
+async fn a_pause_of_all_writes_is_not_blamed_on_the_check() {
+    let server = RedisServer::start();
+    super::mark(&server).await;
+    let (log, _gathering) = logged();
+    let lock = tasklock::connect(server.plain_url()).await.unwrap();
+    lock.synchronized("job", async {}).await.unwrap();
+    let _: Value = server.ask(&["CLIENT", "PAUSE", "16000", "WRITE"]).await;
+    let until_granted = async {
+        while let Err(error) = lock.try_synchronized("job", async {}).await {
+            assert!(error.is_retryable() && !error.to_string().contains("quarantine"), "{error}");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    soon("the pause ends", until_granted).await;
+    assert_eq!(log.count("quarantine"), 0, "{:?}", log.lines());
 }
