@@ -1,6 +1,7 @@
 //! [`Requests`]: sends commands on one connection, and limits how long the server may be silent.
 
 use std::{
+    future::pending,
     io,
     pin::pin,
     sync::{Arc, Mutex},
@@ -12,7 +13,10 @@ use redis::{
     aio::{ConnectionLike, MultiplexedConnection},
 };
 use tasklock_core::__private::lock;
-use tokio::time::{Instant, timeout_at};
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout_at},
+};
 
 /// A handle to a connection.
 ///
@@ -30,11 +34,14 @@ pub(crate) struct Requests {
 struct SilenceLimit {
     timeout: Duration,
     last_reply: Mutex<Instant>,
+    congested: Notify,
 }
 
 impl Requests {
     pub(crate) fn new(connection: MultiplexedConnection, timeout: Option<Duration>) -> Self {
-        let limit = timeout.map(|timeout| Arc::new(SilenceLimit { timeout, last_reply: Mutex::new(Instant::now()) }));
+        let limit = timeout.map(|timeout| {
+            Arc::new(SilenceLimit { timeout, last_reply: Mutex::new(Instant::now()), congested: Notify::new() })
+        });
         Requests { connection, limit }
     }
 
@@ -55,7 +62,17 @@ impl Requests {
             if last_reply <= since {
                 return Err(io::Error::from(io::ErrorKind::TimedOut).into());
             }
+            limit.congested.notify_waiters();
             since = last_reply;
+        }
+    }
+
+    /// Waits until the connection is *congested*: it keeps answering, but a request has waited for longer than the timeout.
+    /// That request keeps waiting for its reply.
+    pub(crate) async fn until_congested(&self) {
+        match &self.limit {
+            Some(limit) => limit.congested.notified().await,
+            None => pending().await,
         }
     }
 }

@@ -19,6 +19,7 @@ mod load;
 mod logins;
 mod long;
 mod modes;
+mod narrow;
 mod offline;
 mod outage;
 mod partitions;

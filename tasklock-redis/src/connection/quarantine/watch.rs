@@ -49,8 +49,8 @@ pub(crate) async fn run(server: &Server, session: &Session) -> String {
     }
 }
 
-/// Returns the master's last `INFO`.
-async fn check_all(server: &Server, session: &Session) -> Option<Info> {
+/// Checks each prefix in use. Returns the master's last `INFO`.
+pub(in crate::connection) async fn check_all(server: &Server, session: &Session) -> Option<Info> {
     let mut last = None;
     for prefix in server.history.prefixes() {
         last = check::run(server, session, &prefix).await.ok().flatten().or(last);

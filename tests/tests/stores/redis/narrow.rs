@@ -1,0 +1,115 @@
+//! Connections that keep working, but carry their replies at only 18 kbit/s.
+
+mod long {
+    use std::{
+        sync::{
+            Arc,
+            atomic::{AtomicUsize, Ordering::SeqCst},
+        },
+        time::Duration,
+    };
+
+    use futures_util::future::try_join_all;
+    use tasklock::connect;
+    use tasklock_tests::servers::{Proxy, RedisServer};
+    use tokio::{
+        io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
+        task::JoinSet,
+        time::sleep,
+    };
+
+    /// Longer than the default ttl, so that a lease survives only if it is renewed.
+    const DURATION: Duration = Duration::from_secs(35);
+    const TIME_PER_BYTE: Duration = Duration::from_micros(450);
+
+    #[derive(Clone, Copy, PartialEq, Debug)]
+    enum Narrow {
+        PresentConnections,
+        AllConnections,
+    }
+
+    #[derive(Debug)]
+    struct Outcome {
+        successes: usize,
+        failures: usize,
+        lost_leases: usize,
+        new_connections: usize,
+    }
+
+    async fn forward(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, is_narrow: impl Fn() -> bool) {
+        let mut buffer = [0; 200];
+        while let Ok(length @ 1..) = from.read(&mut buffer).await {
+            if is_narrow() {
+                sleep(TIME_PER_BYTE * length as u32).await;
+            }
+            drop(to.write_all(&buffer[..length]).await);
+        }
+    }
+
+    /// Holds 20 locks, while `tasks` tasks keep taking locks of their own.
+    async fn run(narrow: Narrow, tasks: usize) -> Outcome {
+        let server = RedisServer::start();
+        // The connections with a lower number are narrow.
+        let first_wide = Arc::new(AtomicUsize::new(0));
+        let (limit, numbers) = (first_wide.clone(), AtomicUsize::new(0));
+        let proxy = Proxy::with(server.port(), move |mut client, mut server| {
+            let (limit, number) = (limit.clone(), numbers.fetch_add(1, SeqCst));
+            async move {
+                let is_narrow = || number < limit.load(SeqCst);
+                let ((requests, to_client), (replies, to_server)) = (client.split(), server.split());
+                tokio::select! {
+                    () = forward(requests, to_server, || false) => {}
+                    () = forward(replies, to_client, is_narrow) => {}
+                }
+            }
+        })
+        .await;
+        let lock = connect(format!("redis://127.0.0.1:{}", proxy.port())).await.unwrap();
+        let guards = try_join_all((0..20).map(|number| lock.acquire(format!("held={number}")))).await.unwrap();
+        lock.synchronized("warm-up", async {}).await.unwrap();
+
+        let counts = Arc::new([AtomicUsize::new(0), AtomicUsize::new(0)]);
+        let mut workers = JoinSet::new();
+        for number in 0..tasks {
+            let (lock, counts) = (lock.clone(), counts.clone());
+            workers.spawn(async move {
+                // The tasks start one by one, as requests do.
+                sleep(Duration::from_secs(5) * number as u32 / tasks as u32).await;
+                loop {
+                    let result = lock.synchronized(format!("task={number}"), async {}).await;
+                    counts[usize::from(result.is_err())].fetch_add(1, SeqCst);
+                    sleep(Duration::from_millis(5) * tasks as u32).await;
+                }
+            });
+        }
+        let connections = proxy.accepted();
+        first_wide.store(if narrow == Narrow::AllConnections { usize::MAX } else { connections }, SeqCst);
+        sleep(DURATION).await;
+        let outcome = Outcome {
+            successes: counts[0].load(SeqCst),
+            failures: counts[1].load(SeqCst),
+            lost_leases: guards.iter().filter(|guard| !guard.is_held()).count(),
+            new_connections: proxy.accepted() - connections,
+        };
+        println!("{narrow:?}, {tasks} tasks: {outcome:?}");
+        outcome
+    }
+
+    #[tokio::test]
+    async fn a_narrow_connection_is_replaced() {
+        let outcome = run(Narrow::PresentConnections, 100).await;
+        assert!(outcome.new_connections > 0 && outcome.successes > 2000 && outcome.lost_leases == 0, "{outcome:?}");
+    }
+
+    #[tokio::test]
+    async fn a_narrow_connection_is_replaced_in_an_overload() {
+        let outcome = run(Narrow::PresentConnections, 1000).await;
+        assert!(outcome.new_connections > 0 && outcome.successes > 2000 && outcome.lost_leases == 0, "{outcome:?}");
+    }
+
+    #[tokio::test]
+    async fn a_client_with_only_narrow_connections_keeps_its_leases_and_fails_no_call() {
+        let outcome = run(Narrow::AllConnections, 100).await;
+        assert!(outcome.failures == 0 && outcome.lost_leases == 0 && outcome.new_connections <= 2, "{outcome:?}");
+    }
+}
