@@ -325,9 +325,9 @@ fn member(text: &str, span: Span) -> Option<Member> {
 /// Returns the likeliest new name of the parameter `former`, or a placeholder. Returns `None` if there are no parameters.
 fn new_name(former: &str, parameters: &[String]) -> Option<String> {
     let all = || parameters.iter().map(String::as_str);
-    let extended = || all().find(|name| name.contains(former));
+    let extended = all().find(|name| name.contains(former));
     let only = || all().next().filter(|_| parameters.len() == 1);
-    let name = closest(former, all()).or_else(extended).or_else(only).unwrap_or("new_name");
+    let name = extended.or_else(|| closest(former, all())).or_else(only).unwrap_or("new_name");
     (!parameters.is_empty()).then(|| name.to_owned())
 }
 
