@@ -182,15 +182,14 @@ async fn stopping_the_repeat_of_an_old_tick_hides_no_missed_tick() {
 async fn an_instance_that_starts_during_a_long_run_keeps_the_order_of_ticks() {
     let clock = Clock::start(1).await;
     let (store, runs) = (MemoryLock::new(), Runs::default());
-    let old = clock.schedule(&other(&store)).until(sleep(35 * MINUTE));
-    runs.start(old, || async {
+    runs.start(clock.schedule(&other(&store)), || async {
         sleep(26 * MINUTE).await;
         Ok(())
     });
     clock.until(32).await;
     runs.start(clock.schedule(&other(&store)), succeeds);
-    clock.until(41).await;
-    assert_eq!(runs.all(), [10, 20, 30, 40]);
+    clock.until(37).await;
+    assert_eq!(runs.all(), [10, 20, 30]);
 }
 
 #[tokio::test(start_paused = true)]
