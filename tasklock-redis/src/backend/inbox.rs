@@ -97,14 +97,6 @@ impl Inbox {
         }
     }
 
-    /// As [`poll_now`](Self::poll_now), for a single server.
-    pub(crate) fn poll_all(&self) {
-        let now = self.clock.now();
-        for waiter in self.waiters().values_mut() {
-            waiter.schedule_poll(now);
-        }
-    }
-
     pub(crate) fn forget(&self, lease_id: LeaseId) {
         self.waiters().remove(&lease_id);
     }

@@ -15,8 +15,11 @@ use redis::{
 use tasklock_core::__private::lock;
 use tokio::{
     sync::Notify,
-    time::{Instant, timeout_at},
+    time::{Instant, timeout, timeout_at},
 };
+
+/// The size of the message that shows a connection's speed. A larger one would block a narrow link that others share.
+const PROBE_BYTES: usize = 4096;
 
 /// A handle to a connection.
 ///
@@ -65,6 +68,14 @@ impl Requests {
             limit.congested.notify_waiters();
             since = last_reply;
         }
+    }
+
+    /// Returns whether the server echoes [`PROBE_BYTES`] within a sixth of the timeout.
+    pub(crate) async fn is_fast(&mut self) -> bool {
+        let limit = self.limit.as_ref().map_or(Duration::ZERO, |limit| limit.timeout / 6);
+        let message = "x".repeat(PROBE_BYTES);
+        let echo = timeout(limit, redis::cmd("PING").arg(&message).query_async::<String>(self)).await;
+        matches!(echo, Ok(Ok(echo)) if echo == message)
     }
 
     /// Waits until the connection is *congested*: it keeps answering, but a request has waited for longer than the timeout.

@@ -1,4 +1,4 @@
-//! Connections that keep working, but carry their replies at only 18 kbit/s.
+//! Connections that keep working, but carry their replies at only 27 kbit/s together.
 
 mod long {
     use std::{
@@ -14,13 +14,14 @@ mod long {
     use tasklock_tests::servers::{Proxy, RedisServer};
     use tokio::{
         io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
+        sync::Mutex,
         task::JoinSet,
         time::sleep,
     };
 
     /// Longer than the default ttl, so that a lease survives only if it is renewed.
     const DURATION: Duration = Duration::from_secs(35);
-    const TIME_PER_BYTE: Duration = Duration::from_micros(450);
+    const TIME_PER_BYTE: Duration = Duration::from_micros(300);
 
     #[derive(Clone, Copy, PartialEq, Debug)]
     enum Narrow {
@@ -36,30 +37,37 @@ mod long {
         new_connections: usize,
     }
 
-    async fn forward(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, is_narrow: impl Fn() -> bool) {
+    async fn forward(
+        mut from: impl AsyncRead + Unpin,
+        mut to: impl AsyncWrite + Unpin,
+        link: &Mutex<()>,
+        is_narrow: impl Fn() -> bool,
+    ) {
         let mut buffer = [0; 200];
         while let Ok(length @ 1..) = from.read(&mut buffer).await {
             if is_narrow() {
+                let _busy = link.lock().await;
                 sleep(TIME_PER_BYTE * length as u32).await;
             }
             drop(to.write_all(&buffer[..length]).await);
         }
     }
 
-    /// Holds 20 locks, while `tasks` tasks keep taking locks of their own.
+    /// Holds 20 locks, waits for 60 others, and lets `tasks` tasks keep taking locks of their own.
     async fn run(narrow: Narrow, tasks: usize) -> Outcome {
         let server = RedisServer::start();
         // The connections with a lower number are narrow.
         let first_wide = Arc::new(AtomicUsize::new(0));
         let (limit, numbers) = (first_wide.clone(), AtomicUsize::new(0));
+        let link = Arc::new(Mutex::new(()));
         let proxy = Proxy::with(server.port(), move |mut client, mut server| {
-            let (limit, number) = (limit.clone(), numbers.fetch_add(1, SeqCst));
+            let (link, limit, number) = (link.clone(), limit.clone(), numbers.fetch_add(1, SeqCst));
             async move {
                 let is_narrow = || number < limit.load(SeqCst);
                 let ((requests, to_client), (replies, to_server)) = (client.split(), server.split());
                 tokio::select! {
-                    () = forward(requests, to_server, || false) => {}
-                    () = forward(replies, to_client, is_narrow) => {}
+                    () = forward(requests, to_server, &link, || false) => {}
+                    () = forward(replies, to_client, &link, is_narrow) => {}
                 }
             }
         })
@@ -70,6 +78,15 @@ mod long {
 
         let counts = Arc::new([AtomicUsize::new(0), AtomicUsize::new(0)]);
         let mut workers = JoinSet::new();
+        let other = connect(format!("redis://127.0.0.1:{}", server.port())).await.unwrap();
+        let mut foreign_guards = Vec::new();
+        for key in (0..60).map(|number| format!("awaited={number}")) {
+            foreign_guards.push(other.acquire(&key).await.unwrap());
+            let (waiter, counts) = (lock.key(key).wait(2 * DURATION), counts.clone());
+            workers.spawn(async move {
+                counts[usize::from(waiter.acquire().await.is_err())].fetch_add(1, SeqCst);
+            });
+        }
         for number in 0..tasks {
             let (lock, counts) = (lock.clone(), counts.clone());
             workers.spawn(async move {
