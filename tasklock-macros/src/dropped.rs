@@ -9,7 +9,9 @@
 //! stays outside if `on_error` needs it, or if an option may have moved it. A detached body also needs `Send` and
 //! `'static`, and so has rules of its own: see [`carried`](crate::carried).
 
-use proc_macro2::{Group, Ident, Span, TokenStream};
+use std::ptr;
+
+use proc_macro2::{Group, Ident, Span, TokenStream, TokenTree};
 use quote::{ToTokens, quote};
 use syn::ext::IdentExt;
 use syn::punctuated::Punctuated;
@@ -24,6 +26,9 @@ use crate::key::{Access, Key};
 use crate::moved::{is_used, mentions};
 use crate::names::{Names, hidden};
 use crate::types::has_no_effect_on_drop;
+
+/// Methods that do not consume their receiver. A prefix proves nothing: `is_some_and` consumes it.
+const BORROWING_METHODS: &str = "as_bytes as_deref as_path as_ref as_slice as_str clone display is_empty is_none is_some iter len to_owned to_string";
 
 /// The code that may use the parameters, apart from the body.
 pub(crate) struct Surroundings<'a> {
@@ -56,7 +61,12 @@ impl<'a> Surroundings<'a> {
     /// Whether the whole parameter is still there when the body starts, and is not needed afterwards.
     fn leave(&self, name: &Ident, body: &Block) -> bool {
         let mut search = MoveSearch { name, is_used_by_body: is_used(name, body), may_move: false };
-        self.args.terms().for_each(|option| search.visit_borrowed(option));
+        for option in self.args.terms() {
+            // These options convert any type, also one that is not `Copy`.
+            let is_converted =
+                [&self.args.ttl, &self.args.wait].iter().any(|it| it.get().is_some_and(|it| ptr::eq(it, option)));
+            if is_converted { search.visit_expr(option) } else { search.visit_borrowed(option) }
+        }
         !search.may_move && !names(&self.args.on_error_call(), name)
     }
 
@@ -95,6 +105,9 @@ pub(crate) fn capture(function: &mut Function, around: &Surroundings<'_>) -> Car
         // That macro will turn the function into one that returns a future.
         _ if attrs.iter().any(|attribute| is_named(attribute, "async_recursion")) => captures.add_key_values(),
         _ => captures.add_signature(sig, attrs),
+    }
+    if !captures.statements.is_empty() {
+        attrs.iter_mut().for_each(allow_instead_of_expecting_unused);
     }
     Carried { before_the_call, in_body: captures.statements.into_iter().rev().collect(), ..Carried::default() }
 }
@@ -204,11 +217,18 @@ impl VisitMut for Captures<'_> {
 
 /// A captured parameter counts as used, which would leave its `#[expect(unused)]` unfulfilled.
 fn allow_instead_of_expecting_unused(attribute: &mut Attribute) {
-    if let Meta::List(list) = &mut attribute.meta
-        && list.path.is_ident("expect")
-        && list.tokens.to_string().contains("unused")
-    {
+    let Meta::List(list) = &mut attribute.meta else { return };
+    if !list.tokens.to_string().contains("unused") {
+        return;
+    }
+    if list.path.is_ident("expect") {
         list.path = syn::parse_quote!(allow);
+    } else if list.path.is_ident("cfg_attr") {
+        let allowing = |token| match token {
+            TokenTree::Ident(name) if name == "expect" => Ident::new("allow", name.span()).into(),
+            token => token,
+        };
+        list.tokens = list.tokens.clone().into_iter().map(allowing).collect();
     }
 }
 
@@ -247,6 +267,14 @@ fn owns_receiver(sig: &Signature) -> bool {
     }
 }
 
+/// Whether the function is one like `Duration::from_secs`.
+fn takes_numbers(function: &Expr) -> bool {
+    let Expr::Path(function) = function else { return false };
+    let mut names = function.path.segments.iter().rev().map(|segment| segment.ident.to_string());
+    names.next().is_some_and(|name| name == "new" || name.starts_with("from_"))
+        && names.next().is_some_and(|name| name == "Duration")
+}
+
 fn is_named(attribute: &Attribute, name: &str) -> bool {
     attribute.path().segments.last().is_some_and(|last| last.ident == name)
 }
@@ -281,20 +309,17 @@ impl MoveSearch<'_> {
 
     fn only_borrows(&self, method: &str, receiver: &Expr) -> bool {
         let is_parameter = matches!(receiver, Expr::Path(receiver) if receiver.path.is_ident(self.name));
-        let is_conventional = ["as_", "to_", "is_"].iter().any(|start| method.starts_with(start));
-        is_conventional
-            || ["clone", "display", "iter", "len"].contains(&method)
-            || (is_parameter && self.is_used_by_body)
+        // The body's use may be under a `cfg` that is off.
+        let is_proven = is_parameter && self.is_used_by_body && !method.starts_with("into");
+        is_proven || BORROWING_METHODS.split(' ').any(|name| name == method)
     }
 }
 
 impl Visit<'_> for MoveSearch<'_> {
     fn visit_expr(&mut self, expr: &Expr) {
-        let makes_duration = |function: &Expr| mentions(function, &Ident::new("Duration", Span::call_site()));
         match expr {
             Expr::Reference(reference) => self.visit_borrowed(&reference.expr),
-            Expr::Cast(cast) => self.visit_borrowed(&cast.expr),
-            Expr::Call(call) if matches!(*call.func, Expr::Path(_)) && makes_duration(&call.func) => {
+            Expr::Call(call) if takes_numbers(&call.func) => {
                 call.args.iter().for_each(|number| self.visit_borrowed(number));
             }
             Expr::MethodCall(call) if self.only_borrows(&call.method.to_string(), &call.receiver) => {

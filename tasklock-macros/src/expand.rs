@@ -57,8 +57,11 @@ fn try_synchronized(args: TokenStream, item: TokenStream) -> syn::Result<TokenSt
     let probe =
         Attribute { args: &args, keys: &keys, all: all.as_deref().unwrap_or_default(), names: &names }.check()?;
     let around = Surroundings::new(&function, &args, keys.iter().chain(all.iter().flatten()), &probe);
-    let carried =
-        if args.detach.is_given() { carry(&mut function, &args, &around) } else { capture(&mut function, &around) };
+    let carried = if args.detach.is_given() {
+        carry(&mut function, &args, |name, body| around.warning_if_unused(name, body))
+    } else {
+        capture(&mut function, &around)
+    };
     let expansion = Expansion {
         krate: args.krate(),
         lock: Ident::new("__tasklock_lock", Span::mixed_site()),

@@ -41,7 +41,9 @@ pub(crate) fn mentions(code: &dyn ToTokens, name: &Ident) -> bool {
     code.to_token_stream().into_iter().any(|token| match token {
         TokenTree::Group(group) => mentions(&group.stream(), name),
         TokenTree::Ident(ident) => ident == *name,
-        TokenTree::Literal(literal) => literal.to_string().contains(&format!("{{{name}")),
+        TokenTree::Literal(literal) => {
+            [format!("{{{name}"), format!("{name}$")].iter().any(|it| literal.to_string().contains(it))
+        }
         TokenTree::Punct(_) => false,
     })
 }

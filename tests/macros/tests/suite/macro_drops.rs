@@ -25,7 +25,7 @@ impl Drops {
     }
 
     fn report(&self, name: char) -> Report {
-        Report { id: 7, rows: 3, ttl: Duration::from_secs(9), _out: self.noted(name) }
+        Report { id: 7, rows: 3, seconds: 5, ttl: Duration::from_secs(9), _out: self.noted(name) }
     }
 
     fn take(&self) -> String {
@@ -44,6 +44,7 @@ impl Drop for Noted {
 struct Report {
     id: u8,
     rows: u8,
+    seconds: u64,
     ttl: Duration,
     _out: Noted,
 }
@@ -165,7 +166,7 @@ async fn a_trait_method_drops_its_parameters_under_its_lock() {
 
 #[tokio::test]
 async fn a_parameter_that_options_only_read_is_dropped_under_the_lock() {
-    #[synchronized(key = format!("report={}", report.id), ttl = report.ttl, wait = Duration::from_secs_f32(report.id as f32))]
+    #[synchronized(key = format!("report={}", report.id), max_hold = report.ttl, wait = Duration::from_secs(report.seconds))]
     async fn fields(report: Report) -> Done {
         Ok(1)
     }
@@ -206,7 +207,7 @@ async fn a_parameter_that_cannot_move_into_the_body_stays_outside() {
     async fn consumed(report: Report, _guard: Noted) -> Done {
         Ok(1)
     }
-    #[synchronized(key = format!("{}", String::from(pair.0)))]
+    #[synchronized(key = format!("job={}", String::from(pair.0)))]
     async fn partly_consumed(pair: (Box<str>, Noted), #[expect(unused_variables)] unused: Noted) -> Done {
         Ok(1)
     }
@@ -217,6 +218,34 @@ async fn a_parameter_that_cannot_move_into_the_body_stays_outside() {
     assert_eq!(drops.take(), "aB");
     locked(partly_consumed(("report".into(), drops.noted('a')), drops.noted('b'))).await.unwrap();
     assert_eq!(drops.take(), "Ba");
+}
+
+#[tokio::test]
+async fn a_capture_causes_no_error_and_no_warning() {
+    struct Limit(u64);
+    impl From<Limit> for Duration {
+        fn from(limit: Limit) -> Self {
+            Duration::from_secs(limit.0)
+        }
+    }
+    type Width = usize;
+    #[synchronized(key = "job", wait = wait, ttl = Duration::from(limits.0))]
+    async fn converts(wait: impl Into<tasklock::Wait>, limits: (Limit, u8), width: Width) -> Done {
+        Ok(format!("{:width$}", 1).len() as u8)
+    }
+    #[synchronized(key = format!("job={}", maybe.0.is_none_or(|limit| limit.0 > 1)))]
+    #[expect(unused_variables)]
+    #[tracing_attributes::instrument(skip_all)]
+    async fn consumes(maybe: (Option<Limit>, u8), unused: Limit) -> Done {
+        Ok(1)
+    }
+    #[synchronized(key = "job")]
+    async fn expects(#[cfg_attr(test, expect(unused_variables))] unused: Limit) -> Done {
+        Ok(1)
+    }
+    assert_eq!(locked(converts(Duration::from_secs(1), (Limit(9), 0), 3)).await.unwrap(), 3);
+    locked(consumes((None, 0), Limit(9))).await.unwrap();
+    locked(expects(Limit(9))).await.unwrap();
 }
 
 #[tokio::test]
