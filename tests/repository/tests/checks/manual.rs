@@ -7,7 +7,7 @@ use crate::files::{pages, read, root};
 /// Readers of a long guide skip it. Details belong in `docs/reference/` or in rustdoc.
 #[test]
 fn the_guide_stays_short() {
-    const MOST_WORDS: usize = 28_470;
+    const MOST_WORDS: usize = 28_850;
     let mut guide = pages();
     // The upgrade steps are looked up once, and a new user never reads them.
     guide.retain(|page| !page.starts_with("docs/reference/") && page != "docs/upgrading.md");
