@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use tasklock::{LockError, Locker};
-use tasklock_tests::servers::{RedisServer, Server as _, postgres::own_server};
+use tasklock_tests::servers::{RedisServer, postgres::own_server};
 use tokio::{runtime::Runtime, task::JoinSet};
 
 use crate::{

@@ -62,9 +62,12 @@ pub(crate) async fn unpause(lock: &Locker, keys: &[String], json: bool) -> Resul
 }
 
 /// Works on all jobs, even if some fail. Returns the highest exit status.
-async fn for_each(keys: &[String], work: impl AsyncFn(&String) -> Result<Report, Failure>) -> Result<u8, Failure> {
+async fn for_each<'a, F>(keys: &'a [String], work: impl Fn(&'a String) -> F) -> Result<u8, Failure>
+where
+    F: Future<Output = Result<Report, Failure>>,
+{
     // Print at the end, because a closed pipe must not end the work.
-    let outcomes: Vec<_> = stream::iter(keys).map(|key| work(key)).buffered(CONCURRENT_JOBS).collect().await;
+    let outcomes: Vec<_> = stream::iter(keys).map(work).buffered(CONCURRENT_JOBS).collect().await;
     let mut text = String::new();
     let mut highest = 0;
     for (key, outcome) in keys.iter().zip(outcomes) {
