@@ -140,7 +140,7 @@
 //! | acquire *n* locks together, up to 100 | *n* writes at double price, *n* reads | 1.38 *n* |
 //! | park a lock; renew, resume or release a ticket | 1 or 2 consistent reads, 1 write | 0.75 to 0.88 |
 //! | change a value | 1 consistent read, 1 write | 0.75 |
-//! | run a job with `once`, after its first run | 6 writes, 8 consistent reads | 4.75 |
+//! | run a job with `once`, after its first run | 6 writes, 9 consistent reads | 4.88 |
 //! | the same on ten instances | each instance that does not run the job also polls, acquires and releases the lock | 35 to 50 |
 //! | `connect` | 1 read, 1 rejected write | 0.69 |
 //! | `guard.set_value` | 2 writes at double price | 2.50 |

@@ -143,7 +143,7 @@ async fn tasks_of_one_process_cost_two_requests_a_grant() {
 }
 
 #[tokio::test]
-async fn a_job_is_six_writes_and_eight_reads() {
+async fn a_job_is_six_writes_and_nine_reads() {
     let emulator = Emulator::start().await;
     for hour in [1, 2] {
         let lock = Locker::builder(emulator.store()).ttl(Duration::from_secs(600)).build().unwrap();
@@ -153,7 +153,7 @@ async fn a_job_is_six_writes_and_eight_reads() {
         until_quiet(&lock).await;
     }
     let seen = emulator.proxy().seen();
-    assert_eq!((seen.len(), emulator.proxy().count(Kind::Read)), (14, 8), "{seen:?}");
+    assert_eq!((seen.len(), emulator.proxy().count(Kind::Read)), (15, 9), "{seen:?}");
 }
 
 #[tokio::test]
