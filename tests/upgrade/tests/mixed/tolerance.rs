@@ -28,7 +28,8 @@ use crate::{peer::Version, store::Kind};
 fn stated_limits(kind: Kind, row: Row) -> Vec<f64> {
     let of_call = match row {
         Row::Release => 5.0,
-        Row::Keep if kind == Kind::DynamoDb => return vec![3.0, 9.0, 12.0],
+        // The last limit is 12 s. But if all requests take 9.6 s, the lease ends within milliseconds of a reply, and chance decides.
+        Row::Keep if kind == Kind::DynamoDb => return vec![3.0, 9.0, 12.5],
         Row::Keep => 12.0,
         Row::KeepWithGrace if kind == Kind::DynamoDb => return vec![3.0, 4.5, 8.0],
         Row::KeepWithGrace => 8.0,
