@@ -72,7 +72,7 @@ const CAPABILITIES: Capabilities =
     Capabilities::new("table").fencing(Fencing::Strong).expiry(Expiry::Server).reach(Reach::Process);
 
 /// How long a withdrawn lease ID is refused. Requests need a shorter timeout, at the client and at the database.
-const WITHDRAWN: Duration = Duration::from_secs(60);
+const WITHDRAWN: Duration = Duration::from_mins(1);
 
 /// A client of the table. Clones use the same table.
 #[derive(Clone, Default)]

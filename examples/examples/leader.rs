@@ -63,7 +63,7 @@ fn watch_three_candidates() -> Result<(), Box<dyn Error>> {
     // The next line that contains this text, and the name at its beginning.
     let until = |text: &str| -> Result<String, Box<dyn Error>> {
         loop {
-            let line = said.recv_timeout(Duration::from_secs(60))?;
+            let line = said.recv_timeout(Duration::from_mins(1))?;
             println!("{line}");
             if line.contains(text) {
                 return Ok(line.split(' ').next().unwrap_or_default().to_owned());

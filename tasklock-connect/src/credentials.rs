@@ -75,7 +75,7 @@ type CredentialsFuture = Pin<Box<dyn Future<Output = Result<Credentials, Box<dyn
 /// # async fn fetch_token() -> std::io::Result<String> { Ok(String::new()) }
 /// let provider = CredentialsProvider::new(|| async {
 ///     let token = fetch_token().await?;
-///     Ok::<_, std::io::Error>(Credentials::new("service", token).valid_for(Duration::from_secs(900)))
+///     Ok::<_, std::io::Error>(Credentials::new("service", token).valid_for(Duration::from_mins(15)))
 /// });
 /// # drop(provider);
 /// ```

@@ -16,7 +16,7 @@ async fn main() -> Result<(), LockError> {
     // A service calls `from_env`, which has no default.
     let lock = tasklock::connect(std::env::var("TASKLOCK_URL").as_deref().unwrap_or("memory:")).await?;
     // With six fields, the first one is the second. `0 3 * * *` would be each night at 03:00.
-    let each_second = lock.schedule("report", "* * * * * *", "Europe/London")?.max_hold(Duration::from_secs(60));
+    let each_second = lock.schedule("report", "* * * * * *", "Europe/London")?.max_hold(Duration::from_mins(1));
     each_second.until(sleep(Duration::from_secs(5))).run(report).await?;
     lock.shutdown().await;
     Ok(())

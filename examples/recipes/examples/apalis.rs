@@ -38,7 +38,7 @@ async fn main() -> Result<(), BoxDynError> {
 async fn report(tick: Tick, lock: Data<Locker>) -> Result<(), BoxDynError> {
     // The time in the schedule is the same on every machine.
     let due = UNIX_EPOCH + Duration::from_secs(tick.get_timestamp());
-    let job = lock.once("report", due).max_hold(Duration::from_secs(60));
+    let job = lock.once("report", due).max_hold(Duration::from_mins(1));
     if let Once::Ran(report) = job.run_result(async { Ok::<_, BoxDynError>("12 orders") }).await? {
         println!("process {} reports {report}", process::id());
     }

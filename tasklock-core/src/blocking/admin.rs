@@ -27,7 +27,7 @@ impl Locker {
     /// # let lock = blocking::Locker::start(async { Locker::new(MemoryLock::new()) })?;
     /// assert!(lock.inspect("job=7")?.is_free());
     /// let _guard = lock.acquire("job=7")?;
-    /// assert!(matches!(lock.availability("job=7", Duration::from_secs(60))?, Availability::ExpiresInTime(_)));
+    /// assert!(matches!(lock.availability("job=7", Duration::from_mins(1))?, Availability::ExpiresInTime(_)));
     /// # Ok(()) }
     /// ```
     pub fn inspect(&self, key: impl IntoKey) -> Result<LockState, LockError> {

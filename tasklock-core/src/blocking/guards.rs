@@ -78,7 +78,7 @@ guard! {
     /// # fn main() -> Result<(), LockError> {
     /// # let lock = blocking::Locker::start(async { Locker::new(MemoryLock::new()) })?;
     /// let guard = lock.acquire("import")?;
-    /// guard.extend(Duration::from_secs(300))?;
+    /// guard.extend(Duration::from_mins(5))?;
     /// guard.release()?;
     /// # Ok(()) }
     /// ```

@@ -28,7 +28,7 @@ use crate::{
 /// # use tasklock::{LockError, Locker, MemoryLock, Ticket, blocking, locks::ReleaseOutcome};
 /// # fn main() -> Result<(), LockError> {
 /// # let lock = blocking::Locker::start(async { Locker::new(MemoryLock::new()) })?;
-/// let ticket = Ticket::new(Duration::from_secs(900))?;
+/// let ticket = Ticket::new(Duration::from_mins(15))?;
 /// lock.acquire("doc=7")?.park(&ticket, "import")?;
 /// let parked = lock.ticket("doc=7", &ticket);
 /// parked.renew()?;

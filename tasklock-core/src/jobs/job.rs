@@ -44,7 +44,7 @@ const MAX_NAME: usize = 256;
 /// # use tasklock::{Locker, MemoryLock};
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), tasklock::LockError> {
 /// # let lock = Locker::new(MemoryLock::new())?;
-/// # _ = lock.once("report", Duration::from_secs(3600)).run(async {}).await?;
+/// # _ = lock.once("report", Duration::from_hours(1)).run(async {}).await?;
 /// let report = lock.job("report");
 /// if let Some(run) = report.last_run().await? {
 ///     println!("{:?} was done by {:?} in {:?}", run.tick, run.owner, run.took);

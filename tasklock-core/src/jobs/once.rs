@@ -49,7 +49,7 @@ use crate::{
 /// use std::time::Duration;
 /// use tasklock::{Locker, MemoryLock, locks::Once};
 ///
-/// const HOUR: Duration = Duration::from_secs(3600);
+/// const HOUR: Duration = Duration::from_hours(1);
 ///
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), tasklock::LockError> {
 /// let lock = Locker::new(MemoryLock::new())?;
@@ -166,7 +166,7 @@ impl OnceKey {
     /// # async fn send_report() -> Result<(), LockError> { Ok(()) }
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), LockError> {
     /// # let lock = Locker::new(MemoryLock::new())?;
-    /// let outcome = lock.once("report", Duration::from_secs(3600)).retries(3).run_result(|| send_report()).await?;
+    /// let outcome = lock.once("report", Duration::from_hours(1)).retries(3).run_result(|| send_report()).await?;
     /// # assert_eq!(outcome, tasklock::locks::Once::Ran(()));
     /// # Ok(()) }
     /// ```

@@ -306,7 +306,7 @@ impl Pool {
     /// ports.assign(["8001"]).await?;
     /// let _guard = ports.acquire().await?; // for 30 s, unless renewed
     /// let state = ports.inspect("8001").await?.expect("a member");
-    /// assert!(matches!(state.availability(Duration::from_secs(60)), Availability::ExpiresInTime(_)));
+    /// assert!(matches!(state.availability(Duration::from_mins(1)), Availability::ExpiresInTime(_)));
     /// assert!(ports.inspect("8002").await?.is_none());
     /// # Ok(()) }
     /// ```

@@ -37,7 +37,7 @@ use crate::{
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), tasklock::LockError> {
 /// # let lock = Locker::new(MemoryLock::new())?;
 /// let version = lock.value("catalogue");
-/// let hour = Duration::from_secs(3600);
+/// let hour = Duration::from_hours(1);
 /// assert!(version.set_if(When::Less(7), "7", hour).await?, "there was none");
 /// assert!(!version.set_if(When::Less(6), "6", hour).await?, "it only rises");
 ///

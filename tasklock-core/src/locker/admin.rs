@@ -128,7 +128,7 @@ impl Locker {
     /// assert_eq!(lock.availability("job=7", Duration::ZERO).await?, Availability::Free);
     /// let _guard = lock.acquire("job=7").await?; // for 30 s, unless renewed
     /// assert!(matches!(lock.availability("job=7", Duration::from_secs(5)).await?, Availability::ExpiresLater(_)));
-    /// assert!(matches!(lock.availability("job=7", Duration::from_secs(60)).await?, Availability::ExpiresInTime(_)));
+    /// assert!(matches!(lock.availability("job=7", Duration::from_mins(1)).await?, Availability::ExpiresInTime(_)));
     /// # Ok(()) }
     /// ```
     pub async fn availability(&self, key: impl IntoKey, patience: Duration) -> Result<Availability, LockError> {
@@ -185,7 +185,7 @@ impl Locker {
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), tasklock::LockError> {
     /// # let lock = Locker::new(MemoryLock::new())?;
     /// let _guard = lock.acquire("job=7").await?;
-    /// assert!(!lock.break_if_stale("job=7", Duration::from_secs(60)).await?);
+    /// assert!(!lock.break_if_stale("job=7", Duration::from_mins(1)).await?);
     /// # Ok(()) }
     /// ```
     pub async fn break_if_stale(&self, key: impl IntoKey, silent_for: Duration) -> Result<bool, LockError> {

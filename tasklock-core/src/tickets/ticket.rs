@@ -25,7 +25,7 @@ use crate::{
 /// # use tasklock::{Locker, MemoryLock, Ticket};
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), tasklock::LockError> {
 /// # let lock = Locker::new(MemoryLock::new())?;
-/// let ticket = Ticket::new(Duration::from_secs(900))?;
+/// let ticket = Ticket::new(Duration::from_mins(15))?;
 /// lock.acquire("doc=7").await?.park(&ticket, "import for a customer").await?;
 /// let text = ticket.to_string();
 ///

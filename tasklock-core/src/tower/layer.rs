@@ -71,7 +71,7 @@ use crate::{
 /// })
 /// .wait(Duration::from_secs(5))
 /// .detach()
-/// .max_hold(Duration::from_secs(60))
+/// .max_hold(Duration::from_mins(1))
 /// .buffer_request(1 << 20);
 /// # drop(layer);
 /// # Ok(()) }

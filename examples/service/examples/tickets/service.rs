@@ -17,7 +17,7 @@ static HANDLERS: RwLock<()> = RwLock::const_new(());
 
 async fn start(State(lock): State<Locker>, Path(doc): Path<u64>) -> Result<StatusCode, LockError> {
     let running = HANDLERS.read().await;
-    let job = Job { doc, ticket: Ticket::new(Duration::from_secs(900))? };
+    let job = Job { doc, ticket: Ticket::new(Duration::from_mins(15))? };
     let guard = lock.key(format!("doc={doc}")).wait(Duration::ZERO).acquire().await?;
     // Unlike the handler, this task continues if the client disconnects.
     let task = tokio::spawn(async move {
