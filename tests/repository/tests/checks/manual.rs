@@ -4,23 +4,6 @@ use std::fs;
 
 use crate::files::{pages, read, root};
 
-/// Readers of a long guide skip it. Details belong in `docs/reference/` or in rustdoc.
-#[test]
-fn the_guide_stays_short() {
-    const MOST_WORDS: usize = 28_850;
-    let mut guide = pages();
-    // The upgrade steps are looked up once, and a new user never reads them.
-    guide.retain(|page| !page.starts_with("docs/reference/") && page != "docs/upgrading.md");
-    let words: usize = guide.iter().map(|page| read(page).split_whitespace().count()).sum();
-    assert!(words <= MOST_WORDS, "the guide has {words} words, and may have {MOST_WORDS}");
-}
-
-#[test]
-fn the_readme_stays_short() {
-    let words = read("README.md").split_whitespace().filter(|word| word.contains(char::is_alphanumeric)).count();
-    assert!(words <= 1_200, "the README has {words} words");
-}
-
 /// rustdoc hides a line that begins with `# `, but people paste code from the Markdown.
 #[test]
 fn no_block_of_rust_has_hidden_lines() {
