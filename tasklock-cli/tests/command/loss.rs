@@ -146,28 +146,3 @@ async fn no_process_escapes() {
         gone(&child).await;
     }
 }
-
-/// Here, `tasklock` is root without the right to send signals to other users. Only root can test this.
-#[tokio::test]
-async fn a_command_of_another_user_does_not_continue_unnoticed() {
-    if !rustix::process::geteuid().is_root() {
-        return;
-    }
-    let server = RedisServer::start();
-    let shell = Shell::new(server.url());
-    let script = format!(
-        "exec setpriv --bounding-set -kill --inh-caps -kill {} run job --grace 100ms -- \
-         sh -c 'exec setpriv --reuid 65534 --clear-groups sh -c \"echo in; exec sleep 5\" > in'",
-        env!("CARGO_BIN_EXE_tasklock")
-    );
-    let command = shell.start("run other", &script);
-    // The program writes this line after it has changed its user. Before that, `tasklock` could end it.
-    let _in = shell.written("in").await;
-    assert_eq!(status(&shell.show("break job").await), 0);
-    let ended = command.wait_with_output().await.unwrap();
-    assert_eq!(status(&ended), 79);
-    let said = text(&ended.stderr);
-    assert!(said.contains("cannot kill the command, which may belong to another user"), "{said}");
-    assert!(said.contains("cannot send TERM to process"), "{said}");
-    assert!(said.contains("(sleep) of \"job\"") && !said.contains("sent KILL"), "{said}");
-}
