@@ -2,7 +2,7 @@
 //!
 //! Modules that need `/proc`, signals, `fork` or a shell are compiled only for Linux.
 
-#[cfg(any(feature = "dynamodb", feature = "s3"))]
+#[cfg(any(feature = "dynamodb-fixture", feature = "s3-fixture"))]
 pub mod aws;
 pub mod cancellation;
 pub mod child;
@@ -18,7 +18,7 @@ pub mod processes;
 pub mod records;
 pub mod saved;
 mod scene;
-#[cfg(feature = "redis")]
+#[cfg(feature = "redis-fixture")]
 pub mod script;
 pub mod secrets;
 pub mod servers;

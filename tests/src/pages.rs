@@ -20,7 +20,7 @@ mod recipes {}
 #[doc = include_str!("../../docs/shards.md")]
 mod shards {}
 
-#[cfg(feature = "redis")]
+#[cfg(feature = "redis-fixture")]
 #[doc = include_str!("../../docs/stores/redis-quorum.md")]
 mod redis_quorum {}
 
@@ -28,14 +28,14 @@ mod redis_quorum {}
 #[doc = include_str!("../../tasklock-record/src/example.markdown")]
 mod records {}
 
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-fixture")]
 #[doc = include_str!("../../docs/reference/settings.md")]
 mod settings {}
 
-#[cfg(feature = "postgres-pools")]
+#[cfg(feature = "postgres")]
 #[doc = include_str!("../../tasklock-postgres/src/protocol/pool.markdown")]
 mod postgres_pools {}
 
-#[cfg(feature = "postgres-pools")]
+#[cfg(feature = "postgres")]
 #[doc = include_str!("../../docs/protecting-data.md")]
 mod protecting_data {}

@@ -64,7 +64,9 @@ fn present() -> Result<Entries, Failure> {
 
 fn features(package: &Value) -> impl Iterator<Item = String> {
     let (name, features) = (text(&package["name"]), &package["features"]);
-    let all = features.as_object().into_iter().flatten().map(move |(feature, _)| format!("feature {name}/{feature}"));
+    let all = features.as_object().into_iter().flat_map(|features| features.keys());
+    let for_users = all.filter(|feature| ![cargo::STRESS, "server-tests"].contains(&feature.as_str()));
+    let all = for_users.map(move |feature| format!("feature {name}/{feature}"));
     all.chain(
         elements(&features["default"]).map(move |feature| format!("feature {name}/{}  by default", text(feature))),
     )

@@ -10,8 +10,23 @@ use serde_json::Value;
 
 use crate::{Failure, workspace};
 
-/// Cargo unites the features of the selected packages. Tasks that make this one selection compile each dependency once.
+/// All packages and features, including [`STRESS`].
 pub(crate) const EVERYTHING: [&str; 2] = ["--workspace", "--all-features"];
+/// The feature of each package that adds its modules for `cargo xtask stress`.
+pub(crate) const STRESS: &str = "stress";
+
+/// Selects all packages, and all their features but [`STRESS`].
+///
+/// Cargo unites the features of the selected packages. Tasks that make this one selection compile each dependency once.
+pub(crate) fn everything_but_stress() -> Result<[String; 2], Failure> {
+    let mut features = Vec::new();
+    for package in packages()? {
+        let name = package["name"].as_str().ok_or("a package has no name")?;
+        let own = package["features"].as_object().into_iter().flat_map(|features| features.keys());
+        features.extend(own.filter(|feature| *feature != STRESS).map(|feature| format!("{name}/{feature}")));
+    }
+    Ok(["--workspace".to_owned(), format!("--features={}", features.join(","))])
+}
 
 /// The cargo that runs us, at the root of the workspace.
 pub(crate) fn command(task: &str) -> Command {
@@ -58,12 +73,16 @@ pub(crate) fn from_line(line: &str) -> Result<Command, Failure> {
     Ok(command)
 }
 
-/// The metadata of the crates that people depend on.
-pub(crate) fn published_packages() -> Result<Vec<Value>, Failure> {
+/// The metadata of all members of the workspace.
+pub(crate) fn packages() -> Result<Vec<Value>, Failure> {
     let metadata = output(command("metadata").args(["--no-deps", "--format-version=1"]))?;
     let metadata: Value = serde_json::from_str(&metadata)?;
-    let packages = metadata["packages"].as_array().ok_or("cargo lists no packages")?;
-    Ok(packages.iter().filter(|package| package["publish"].is_null()).cloned().collect())
+    Ok(metadata["packages"].as_array().ok_or("cargo lists no packages")?.clone())
+}
+
+/// The metadata of the crates that people depend on.
+pub(crate) fn published_packages() -> Result<Vec<Value>, Failure> {
+    Ok(packages()?.into_iter().filter(|package| package["publish"].is_null()).collect())
 }
 
 /// A program that cargo has built.
@@ -107,7 +126,7 @@ pub(crate) fn line(command: &Command) -> String {
 
 /// Builds the program `tasklock`. With an example, cargo also unites the features of dev-dependencies, as it does for the tests.
 pub(crate) fn build_command() -> Result<(), Failure> {
-    run(command("build").args(EVERYTHING).args(["--bin", "tasklock", "--example", "quickstart"]))
+    run(command("build").args(everything_but_stress()?).args(["--bin", "tasklock", "--example", "quickstart"]))
 }
 
 #[cfg(all(test, target_os = "linux"))]

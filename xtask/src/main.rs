@@ -192,14 +192,13 @@ mod tests {
         ];
         for package in packages {
             let mut programs = files(&workspace().join(package).join("tests"));
+            if package == "tests" {
+                programs.extend(files(&workspace().join("tests/tests/stores")));
+            }
             programs.retain(|program| program.join("main.rs").exists());
             assert!(!programs.is_empty(), "{package} has no test program");
             for program in programs {
-                let main = program.join("main.rs");
-                assert_named(&program, &main);
-                let text = fs::read_to_string(&main).unwrap();
-                let has_stress = text.contains("mod long") || text.contains("mod load");
-                assert!(!has_stress, "{}: xtask finds `long` and `load` only as submodules", main.display());
+                assert_named(&program, &program.join("main.rs"));
             }
         }
     }

@@ -6,7 +6,7 @@ pub(crate) mod runner;
 
 use std::{collections::HashSet, env, path::Path, process::Command, thread};
 
-pub(crate) use self::parts::STARTED_BY_STORES;
+pub(crate) use self::parts::{STARTED_BY_STORES, is_store, stores};
 use self::{
     gaps::Gaps,
     parts::{ALL, PARTS, Part},
@@ -17,13 +17,6 @@ use crate::{
     cargo::{self, Artifact},
     examples,
 };
-
-/// The test program with the servers. It needs most of the processor time, so its servers would answer late next to another program.
-pub(crate) const STORES: &str = "stores";
-/// The test programs whose modules `long`, `load`, `partitions` and `versions` belong to `cargo xtask stress`.
-pub(crate) const WITH_STRESS: [&str; 5] = [STORES, "behaviour", "command", "axum", "groups"];
-pub(crate) const SKIP_STRESS: [&str; 4] =
-    ["--skip=::long::", "--skip=::load::", "--skip=::partitions::", "--skip=::versions::"];
 
 pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     let (name, arguments) = match arguments {
@@ -84,20 +77,13 @@ fn test(
     let arguments: Vec<_> = arguments.iter().filter(|word| *word != "--").collect();
     let mut jobs = Vec::new();
     if part.doctests {
-        let mut doctests = part.cargo("test");
+        let mut doctests = part.cargo("test")?;
         doctests.args(["--doc", "--no-fail-fast", "--"]).args(&arguments);
         jobs.push(Job::new("examples in the documentation", doctests));
     }
     let mut selected = 0;
     for program in built.iter().filter(|program| program.is_test && !gaps.leave_out(&program.name)) {
         let mut words: Vec<String> = arguments.iter().map(|&word| word.clone()).chain(gaps.skip()).collect();
-        if WITH_STRESS.contains(&program.name.as_str()) {
-            words.extend(SKIP_STRESS.map(str::to_owned));
-        }
-        if program.name == STORES {
-            let is_wanted = |module: &str| part.modules.is_none_or(|own| own.contains(&module));
-            words.extend(skips(program, |module| is_wanted(module) && !gaps.leave_out(module))?);
-        }
         let mut wanted = list(program, &words)?;
         wanted.retain(|test| !done.contains(&full_name(program, test)));
         let count = wanted.len();
@@ -109,7 +95,8 @@ fn test(
             let mut tests = command(program);
             tests.args(words);
             let job = Job::new(format!("{} of {}: {count} tests", program.name, program.package), tests);
-            jobs.push(if program.name == STORES { job.alone() } else { job });
+            // A store's tests need most of the processor time, so its servers would answer late next to another program.
+            jobs.push(if is_store(&program.name) { job.alone() } else { job });
         }
     }
     if selected == 0 && !built.is_empty() {
@@ -139,12 +126,6 @@ pub(crate) fn with_threads(tests: &mut Command, for_each_processor: usize) {
     }
 }
 
-/// `--skip` for each test of the other top modules. A filter would instead add tests to those that the user selects.
-fn skips(program: &Artifact, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<String>, Failure> {
-    let others = list(program, &[])?.into_iter().filter(|test| !test.split("::").next().is_some_and(&is_wanted));
-    Ok(others.map(|test| format!("--skip={test}")).collect())
-}
-
 /// The tests that these arguments select.
 pub(crate) fn list(program: &Artifact, arguments: &[String]) -> Result<Vec<String>, Failure> {
     let list = cargo::output(Command::new(&program.executable).args(arguments).arg("--list"))?;
@@ -159,14 +140,5 @@ mod tests {
     fn a_misspelt_part_is_no_filter() {
         let failure = run(&["reddis".to_owned()]).unwrap_err().to_string();
         assert!(failure.starts_with("there is no part reddis: choose one of core, "), "{failure}");
-    }
-
-    #[test]
-    fn the_tests_of_other_modules_are_skipped() {
-        let executable = env::current_exe().unwrap();
-        let this = Artifact { executable, ..Artifact::default() };
-        let skips = skips(&this, |module| module == "test").unwrap();
-        assert!(skips.iter().any(|skip| skip.starts_with("--skip=bugs::tests::")), "{skips:?}");
-        assert!(!skips.iter().any(|skip| skip.starts_with("--skip=test::")), "{skips:?}");
     }
 }

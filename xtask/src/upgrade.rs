@@ -35,7 +35,12 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     cargo::build_command()?;
     test::with_threads(&mut mixed, 2);
     let arguments = arguments.iter().filter(|word| *word != "--");
-    cargo::run(mixed.args(cargo::EVERYTHING).args(["--test", "mixed", "--", "--skip", TOLERANCE]).args(arguments))
+    cargo::run(
+        mixed
+            .args(cargo::everything_but_stress()?)
+            .args(["--test", "mixed", "--", "--skip", TOLERANCE])
+            .args(arguments),
+    )
 }
 
 /// `cargo xtask stress tolerance`. The arguments select stores.
@@ -46,7 +51,7 @@ pub(crate) fn tolerance(stores: &[String]) -> Result<(), Failure> {
     mixed.env(variable(&last), Shadow::with_peer(&last)?.build("peer")?);
     println!("each line has the results of {} and the present code", last.name());
     test::with_threads(&mut mixed, 2);
-    mixed.args(cargo::EVERYTHING).args(["--test", "mixed", "--", "--show-output"]);
+    mixed.args(cargo::everything_but_stress()?).args(["--test", "mixed", "--", "--show-output"]);
     if stores.is_empty() {
         mixed.arg(TOLERANCE);
     }

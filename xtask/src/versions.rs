@@ -7,29 +7,31 @@ use crate::{Failure, cargo, programs, target, test};
 struct Version {
     /// A package of conda-forge. Without a number, it is the newest version.
     package: &'static str,
-    /// Tests in the program `stores`. A name that ends with `::` stands for the tests of that module, without its submodules.
+    /// The test program of its store.
+    program: &'static str,
+    /// Tests in that program. A name that ends with `::` stands for the tests of that module, without its submodules.
     tests: &'static [&'static str],
     /// A variable that tells the fixture which server it has.
     variable: Option<&'static str>,
 }
 
 const REDIS_TESTS: &[&str] = &[
-    "redis::shared::the_suite_passes",
-    "redis::shared::doctor_finds_that_locks_work",
-    "redis::shared::lost_replies_leave_no_lease_behind",
-    "redis::ended_waits::",
-    "redis::faults::",
-    "redis::full::",
-    "redis::input::",
-    "redis::logins::",
-    "redis::quarantine::evictions::",
-    "redis::quarantine::failovers::",
-    "redis::quarantine::healthy::",
-    "redis::quarantine::restarts::",
-    "redis::restricted::",
-    "redis::replicas::the_suite_passes",
-    "redis::replicas::answers::",
-    "redis::replicas::outages::",
+    "shared::the_suite_passes",
+    "shared::doctor_finds_that_locks_work",
+    "shared::lost_replies_leave_no_lease_behind",
+    "ended_waits::",
+    "faults::",
+    "full::",
+    "input::",
+    "logins::",
+    "quarantine::evictions::",
+    "quarantine::failovers::",
+    "quarantine::healthy::",
+    "quarantine::restarts::",
+    "restricted::",
+    "replicas::the_suite_passes",
+    "replicas::answers::",
+    "replicas::outages::",
     "cluster::failover::",
     "quorum::faults::",
 ];
@@ -37,40 +39,40 @@ const REDIS_TESTS: &[&str] = &[
 const VERSIONS: [Version; 6] = [
     Version {
         package: "mysql-server",
-        tests: &[
-            "mysql::shared::the_suite_passes",
-            "mysql::the_adapter_passes_its_suite",
-            "mysql::shared::doctor_finds_that_locks_work",
-        ],
+        program: "mysql",
+        tests: &["shared::the_suite_passes", "the_adapter_passes_its_suite", "shared::doctor_finds_that_locks_work"],
         variable: Some("TASKLOCK_TEST_MYSQL"),
     },
     Version {
         package: "postgresql",
+        program: "postgres",
         tests: &[
-            "postgres::shared::the_suite_passes",
-            "postgres::shared::doctor_finds_that_locks_work",
-            "postgres::shared::lost_replies_leave_no_lease_behind",
-            "postgres::connections::",
-            "postgres::failover::",
-            "postgres::faults::",
-            "postgres::growth::",
-            "postgres::notifications::",
-            "postgres::setup::",
-            "postgres::stalls::long::",
+            "shared::the_suite_passes",
+            "shared::doctor_finds_that_locks_work",
+            "shared::lost_replies_leave_no_lease_behind",
+            "connections::",
+            "failover::",
+            "faults::",
+            "growth::",
+            "notifications::",
+            "setup::",
+            "stalls::long::",
         ],
         variable: None,
     },
-    Version { package: "redis-server", tests: REDIS_TESTS, variable: None },
+    Version { package: "redis-server", program: "redis", tests: REDIS_TESTS, variable: None },
     // The package also has the server under the name `redis-server`.
-    Version { package: "valkey-server", tests: REDIS_TESTS, variable: None },
+    Version { package: "valkey-server", program: "redis", tests: REDIS_TESTS, variable: None },
     Version {
         package: "seaweedfs=4.09",
-        tests: &["s3::versions::an_unsafe_seaweedfs_is_rejected_and_fails_the_race"],
+        program: "s3",
+        tests: &["versions::an_unsafe_seaweedfs_is_rejected_and_fails_the_race"],
         variable: None,
     },
     Version {
         package: "seaweedfs",
-        tests: &["s3::versions::a_repaired_seaweedfs_passes_the_race_and_the_suite"],
+        program: "s3",
+        tests: &["versions::a_repaired_seaweedfs_passes_the_race_and_the_suite"],
         variable: None,
     },
 ];
@@ -85,16 +87,17 @@ pub(crate) fn run(filters: &[String]) -> Result<(), Failure> {
     // The fixtures also need the client of MariaDB, and the user that Debian's PostgreSQL creates.
     programs::ensure(&["mariadb", "openssl", "pgbouncer", "postgres"])?;
     let mut build = cargo::command("build");
-    let built =
-        cargo::artifacts(build.args(cargo::EVERYTHING).args(test::STARTED_BY_STORES).args(["--test", "stores"]))?;
-    let stores = built.iter().find(|program| program.is_test).ok_or("cargo has built no tests")?;
-    let failed = |version: &Version| Some(format!("{}: {}", version.package, version.test(stores).err()?));
+    build.args(cargo::EVERYTHING).args(test::STARTED_BY_STORES);
+    let built = cargo::artifacts(build.args(versions.iter().flat_map(|version| ["--test", version.program])))?;
+    let failed = |version: &Version| Some(format!("{}: {}", version.package, version.test(&built).err()?));
     let failures: Vec<_> = versions.into_iter().filter_map(failed).collect();
     if failures.is_empty() { Ok(()) } else { Err(failures.join("\n").into()) }
 }
 
 impl Version {
-    fn test(&self, stores: &cargo::Artifact) -> Result<(), Failure> {
+    fn test(&self, built: &[cargo::Artifact]) -> Result<(), Failure> {
+        let program = built.iter().find(|program| program.is_test && program.name == self.program);
+        let program = program.ok_or("cargo has built no tests")?;
         let name = self.package.split('=').next().unwrap_or_default();
         // Installed anew each time, so that the newest version stays the newest.
         let prefix = target()?.join("versions");
@@ -104,12 +107,12 @@ impl Version {
         programs::install_from_conda(&prefix, &[self.package])?;
         println!("\n{}", installed(&prefix, name)?);
 
-        let mut selection = test::list(stores, &[])?;
+        let mut selection = test::list(program, &[])?;
         selection.retain(|test| self.tests.iter().any(|name| selects(name, test)));
         if let Some(name) = self.tests.iter().find(|name| !selection.iter().any(|test| selects(name, test))) {
             return Err(format!("no test matches {name}").into());
         }
-        let mut tests = test::command(stores);
+        let mut tests = test::command(program);
         tests.env("TASKLOCK_TEST_PROGRAMS", prefix.join("bin"));
         cargo::run(tests.envs(self.variable.map(|variable| (variable, "1"))).arg("--exact").args(selection))
     }

@@ -113,6 +113,7 @@ async fn each_client_keeps_one_connection_to_postgres() {
     assert_eq!(proxy.accepted(), 17);
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use std::time::Duration;
 

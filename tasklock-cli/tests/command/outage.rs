@@ -82,6 +82,7 @@ async fn a_schedule_says_that_it_retries() {
     until_said(&mut schedule, "; retrying until the store recovers").await;
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use super::*;
 

@@ -152,6 +152,7 @@ async fn the_help_shows_the_script_of_the_page() {
     assert!(help.replace("\n  ", "\n").contains(&format!("Example:\n{}\n", block("trap"))), "{help}");
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use super::*;
 

@@ -112,6 +112,7 @@ async fn tasklock_raises_only_its_own_limit_of_open_files() {
     assert_eq!(shell.lines("limits", 20).await, ["40"; 20]);
 }
 
+#[cfg(feature = "stress")]
 mod load {
     use tasklock_tests::servers::RedisServer;
     use tokio::process::Child;

@@ -165,6 +165,7 @@ async fn no_signal_lets_a_second_program_run_beside_once() {
     sweep("once job --every 1w", [PLAIN, SCRIPT], &[Connecting, Waiting, Running, Draining, Ending, Recording]).await;
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use super::*;
 

@@ -165,6 +165,7 @@ async fn an_acquire_that_is_cancelled_while_it_parks_leaves_no_lock() {
     assert_eq!(status(&scene.show("who deploy").await), 1);
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use std::{fs, time::Duration};
 

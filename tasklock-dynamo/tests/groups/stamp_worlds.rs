@@ -217,6 +217,7 @@ async fn stamps_end_dead_leases_and_no_others() {
     run_worlds(4, 80).await;
 }
 
+#[cfg(feature = "stress")]
 mod long {
     #[tokio::test(start_paused = true)]
     async fn stamps_end_dead_leases_and_no_others() {

@@ -196,6 +196,7 @@ async fn a_cancelled_waiter_removes_its_mark() {
     assert!(table.network().marks > 0 && table.item().get("ww").is_none());
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use super::*;
 

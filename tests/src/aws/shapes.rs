@@ -37,6 +37,7 @@ macro_rules! aws_shape_tests {
             assert_eq!($crate::aws::shapes::groups(), [$(stringify!($group)),*]);
         }
 
+        #[cfg(feature = "stress")]
         mod long {
             use super::*;
 

@@ -4,38 +4,38 @@
 
 #[cfg(target_os = "linux")]
 mod certificates;
-#[cfg(feature = "dynamodb")]
+#[cfg(feature = "dynamodb-fixture")]
 pub mod dynamodb;
-#[cfg(feature = "etcd")]
+#[cfg(feature = "etcd-fixture")]
 pub mod etcd;
 mod folder;
 mod holdback;
-#[cfg(feature = "kubernetes")]
+#[cfg(feature = "kubernetes-fixture")]
 pub mod kubernetes;
-#[cfg(feature = "mysql")]
+#[cfg(feature = "mysql-fixture")]
 pub mod mysql;
 #[cfg(target_os = "linux")]
 mod network;
 mod ports;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-fixture")]
 pub mod postgres;
 #[cfg(target_os = "linux")]
 mod process;
 mod programs;
 mod proxy;
-#[cfg(feature = "redis")]
+#[cfg(feature = "redis-fixture")]
 mod quorum;
-#[cfg(feature = "rabbitmq")]
+#[cfg(feature = "rabbitmq-fixture")]
 pub mod rabbitmq;
-#[cfg(feature = "redis")]
+#[cfg(feature = "redis-fixture")]
 mod redis;
-#[cfg(feature = "redis")]
+#[cfg(feature = "redis-fixture")]
 mod redis_cluster;
-#[cfg(feature = "redis")]
+#[cfg(feature = "redis-fixture")]
 mod redis_pair;
-#[cfg(feature = "redis")]
+#[cfg(feature = "redis-fixture")]
 mod redis_sentinel;
-#[cfg(feature = "s3")]
+#[cfg(feature = "s3-fixture")]
 pub mod s3;
 mod search;
 mod server;
@@ -57,7 +57,7 @@ pub use self::{
     proxy::{Fate, Proxy, Side},
     server::{Durable, HOST_NAME, ONE_CLOCK, PATIENT, Records, Remote, Server, with_parameters},
 };
-#[cfg(feature = "redis")]
+#[cfg(feature = "redis-fixture")]
 pub use self::{
     quorum::RedisQuorum,
     redis::{RedisServer, RedisSettings, connection_to, patient},

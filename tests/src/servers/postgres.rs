@@ -12,14 +12,14 @@ pub use self::{
 };
 
 /// The code of the page on connection pools.
-#[cfg(feature = "postgres-pools")]
+#[cfg(feature = "postgres")]
 #[allow(missing_docs)]
 pub mod pools {
     include!(concat!(env!("OUT_DIR"), "/postgres-pools.rs"));
 }
 
 /// The code of `docs/protecting-data.md` for sqlx.
-#[cfg(feature = "postgres-pools")]
+#[cfg(feature = "postgres")]
 #[allow(missing_docs)]
 pub mod late_writes {
     include!(concat!(env!("OUT_DIR"), "/late-writes.rs"));

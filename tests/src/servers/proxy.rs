@@ -181,7 +181,7 @@ impl Proxy {
     /// # Panics
     ///
     /// If the files are invalid.
-    #[cfg(any(feature = "s3", feature = "dynamodb"))]
+    #[cfg(any(feature = "s3-fixture", feature = "dynamodb-fixture"))]
     pub async fn with_tls(server: u16, folder: &super::Folder) -> Self {
         use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 

@@ -33,7 +33,7 @@ impl<'a> Route<'a> {
     }
 
     /// The route to all servers of a quorum, with the time limits of production.
-    #[cfg(feature = "redis")]
+    #[cfg(feature = "redis-fixture")]
     #[must_use]
     pub fn to_quorum(server: &'a crate::servers::RedisQuorum) -> Self {
         let url_at = |ports: &[u16]| {

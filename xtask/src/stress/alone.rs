@@ -1,4 +1,4 @@
-//! `cargo xtask stress alone`: each published crate compiles alone, and with each of its features alone.
+//! `cargo xtask stress alone`: each published crate passes its tests alone, and compiles with each of its features alone.
 //!
 //! A workspace build unites the features of all members, but a user's build does not. All features at once are left to clippy.
 
@@ -9,9 +9,18 @@ use crate::{Failure, cargo, workspace};
 /// These leave the version of `k8s-openapi` to the program.
 const WITHOUT_VERSION: [(&str, &str); 2] = [("tasklock-kubernetes", ""), ("tasklock", "kubernetes-unversioned")];
 
-pub(super) fn run(_filters: &[String]) -> Result<(), Failure> {
-    for package in cargo::published_packages()? {
+/// The filters select crates by a part of their names.
+pub(super) fn run(filters: &[String]) -> Result<(), Failure> {
+    let mut packages = cargo::published_packages()?;
+    let is_selected = |name: &str| filters.is_empty() || filters.iter().any(|filter| name.contains(filter));
+    packages.retain(|package| package["name"].as_str().is_some_and(is_selected));
+    if packages.is_empty() {
+        return Err(format!("no crate matches {filters:?}").into());
+    }
+    for package in packages {
         let name = package["name"].as_str().ok_or("a package has no name")?;
+        println!("cargo test -p {name}");
+        cargo::run(cargo::command("test").args(["--quiet", "--package", name]))?;
         check(name, "")?;
         for (feature, _) in package["features"].as_object().into_iter().flatten() {
             // A feature without code only turns on features of other crates, which have their own checks.

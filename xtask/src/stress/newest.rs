@@ -33,7 +33,10 @@ pub(super) fn test_stores(filters: &[String]) -> Result<(), Failure> {
     // One selection for all parts compiles each dependency once.
     let cargo_in_copy = |task| -> Result<Command, Failure> {
         let mut command = cargo::command(task);
-        command.args(parts.iter().flat_map(|part| part.packages())).current_dir(&copy);
+        command
+            .args(parts.iter().flat_map(|part| part.packages()))
+            .args(["--features", cargo::STRESS])
+            .current_dir(&copy);
         command.env("CARGO_TARGET_DIR", copy.with_file_name("tests")).env("CARGO_PROFILE_DEV_DEBUG", "false");
         command.env("TASKLOCK_TEST_PROGRAMS", programs::folders()?);
         Ok(command)
@@ -41,9 +44,10 @@ pub(super) fn test_stores(filters: &[String]) -> Result<(), Failure> {
     cargo::run(cargo_in_copy("build")?.args(test::STARTED_BY_STORES))?;
     let mut tests = cargo_in_copy("test")?;
     test::with_threads(&mut tests, 2);
-    tests.args(["--no-fail-fast", "--lib", "--test", "groups", "--test", test::STORES, "--"]);
+    let programs = parts.iter().flat_map(|part| part.targets()).filter(|word| *word != "--lib");
+    tests.args(["--no-fail-fast", "--lib"]).args(programs);
     // The modules `long` stay, because they have most tests of time limits.
-    tests.args(test::SKIP_STRESS.iter().filter(|skip| !skip.contains("long")));
+    tests.args(["--", "--skip=load::", "--skip=partitions::", "--skip=versions::"]);
     cargo::run(tests.args(filters))
 }
 

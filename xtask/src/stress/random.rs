@@ -19,13 +19,11 @@ struct Program {
     tests: &'static [&'static str],
 }
 
-/// The builds of the programs, as arguments of cargo.
-const BUILDS: [&str; 2] = [
-    // These two come from the build of `cargo xtask test`.
-    "--workspace --all-features --test behaviour --test groups",
-    // Optimization saves the simulator more time than it costs, and the record backend shares that build of the core.
-    "--profile stress -p tasklock-simulator -p tasklock-record --bin tasklock-simulator --lib --test workloads",
-];
+/// These programs come from the build of `cargo xtask test`.
+const UNOPTIMIZED: &str = "--test behaviour --test groups";
+/// Optimization saves the simulator more time than it costs, and the record backend shares that build of the core.
+const OPTIMIZED: &str =
+    "--profile stress -p tasklock-simulator -p tasklock-record --bin tasklock-simulator --lib --test workloads";
 
 /// The first program runs concurrently with the others.
 const PROGRAMS: [Program; 5] = [
@@ -57,16 +55,18 @@ pub(super) fn run(filters: &[String]) -> Result<(), Failure> {
     let replay = format!("TASKLOCK_SEED={seed} TASKLOCK_SCALE={factor} cargo xtask stress random");
     println!("{replay}");
 
-    let mut built = Vec::new();
-    for arguments in BUILDS {
-        built.extend(cargo::artifacts(cargo::command("test").arg("--no-run").args(arguments.split_whitespace()))?);
-    }
-    let selection = [&test::SKIP_STRESS.map(str::to_owned), filters].concat();
+    let build = |arguments: &str| {
+        let mut build = cargo::command("test");
+        build.arg("--no-run").args(arguments.split_whitespace());
+        build
+    };
+    let mut built = cargo::artifacts(build(UNOPTIMIZED).args(cargo::everything_but_stress()?))?;
+    built.extend(cargo::artifacts(&mut build(OPTIMIZED))?);
     let mut jobs = Vec::new();
     for Program { name, scale, tests } in PROGRAMS {
         let program =
             built.iter().find(|it| it.is_test && it.name == name).ok_or(format!("cargo has not built {name}"))?;
-        let mut names = test::list(program, &selection)?;
+        let mut names = test::list(program, filters)?;
         names.retain(|name| tests.iter().any(|start| name.starts_with(start)));
         let unused = tests.iter().find(|start| !names.iter().any(|name| name.starts_with(**start)));
         if let (Some(start), []) = (unused, filters) {

@@ -41,10 +41,9 @@ impl Gaps {
         part.programs.iter().any(|name| self.programs.contains(name)) || part.namespaces && self.lacks_namespaces
     }
 
-    /// Returns whether a top module of the test program `stores`, or another test program, is left out.
-    pub(super) fn leave_out(&self, name: &str) -> bool {
-        let has_it = |part: &&Part| part.modules.unwrap_or(part.with_servers).contains(&name);
-        PARTS.iter().filter(has_it).any(|part| self.prevent(part))
+    /// Returns whether this test program is left out.
+    pub(super) fn leave_out(&self, program: &str) -> bool {
+        PARTS.iter().any(|part| part.serves(program) && self.prevent(part))
     }
 
     /// An argument for each test program.
@@ -106,10 +105,10 @@ mod tests {
     #[test]
     fn a_missing_server_leaves_out_all_tests_that_start_it() {
         let gaps = lacking(&["redis-server"]);
-        for name in ["redis", "cluster", "quorum", "tls_certificates", "command", "axum"] {
+        for name in ["redis", "command", "axum"] {
             assert!(gaps.leave_out(name), "{name}");
         }
-        assert!(!["postgres", "file", "behaviour"].iter().any(|name| gaps.leave_out(name)));
+        assert!(!["postgres", "local", "behaviour"].iter().any(|name| gaps.leave_out(name)));
     }
 
     #[test]

@@ -16,15 +16,15 @@ pub(crate) struct Part {
     pub(crate) name: &'static str,
     /// Packages and features, as arguments of cargo.
     selection: &'static str,
-    /// The test programs, as arguments of cargo. Empty for all of them.
+    /// The test programs besides that of a store, as arguments of cargo. Empty for all of them.
     targets: &'static str,
     /// Whether it selects the whole workspace once that has been built. A part without a driver does not, because each
     /// edit of the core would then rebuild all backends. Nor does `cli`, which tests its advice for a missing feature.
     shares_full_build: bool,
-    /// The top modules of the test program `stores`, or `None` for all. Their shared scenarios run the command and `quickstart`.
-    pub(super) modules: Option<&'static [&'static str]>,
+    /// Whether it has a test program of its name in `tests/tests/stores`. Those programs start the CLI and `quickstart`.
+    is_store: bool,
     /// The other test programs that start servers.
-    pub(super) with_servers: &'static [&'static str],
+    with_servers: &'static [&'static str],
     pub(crate) programs: &'static [&'static str],
     /// Whether its tests create namespaces.
     pub(super) namespaces: bool,
@@ -34,7 +34,8 @@ pub(crate) struct Part {
 }
 
 pub(super) const ALL: Part = Part { doctests: true, examples: true, ..Part::new("all", EVERYTHING) };
-const EVERYTHING: &str = "--workspace --all-features";
+/// The selection of a part that needs the whole workspace.
+const EVERYTHING: &str = "";
 /// The programs that the tests of stores start, as arguments of cargo.
 pub(crate) const STARTED_BY_STORES: [&str; 6] = ["--bin", "tasklock", "--bin", "worker", "--example", "quickstart"];
 
@@ -48,44 +49,23 @@ pub(super) const PARTS: &[Part] = &[
     },
     Part { doctests: true, ..Part::new("macros", "-p tasklock-macros -p tasklock-tests-macros -F slow") },
     Part { targets: "--test layer", shares_full_build: true, ..Part::new("tower", "-p tasklock-tests-tower") },
-    Part { modules: Some(&["file", "socket", "windows"]), ..Part::store("local", "-p tasklock-local", &[]) },
+    Part::store("local", "-p tasklock-local", &[]),
+    Part::store("redis", "-p tasklock-redis -F redis", &["redis-server", "openssl", "luacheck", "shellcheck"]),
+    Part::store("postgres", "-p tasklock-postgres -F postgres", &["postgres", "pgbouncer", "pgpool", "openssl"]),
     Part {
-        modules: Some(&["redis", "cluster", "quorum", "tls_certificates"]),
-        ..Part::store("redis", "-p tasklock-redis -F redis", &["redis-server", "openssl", "luacheck", "shellcheck"])
-    },
-    Part {
-        modules: Some(&["postgres"]),
-        ..Part::store(
-            "postgres",
-            "-p tasklock-postgres -F postgres-pools",
-            &["postgres", "pgbouncer", "pgpool", "openssl"],
-        )
-    },
-    Part {
-        modules: Some(&["dynamodb"]),
-        targets: "--lib --test stores --test groups",
+        targets: "--lib --test groups",
         ..Part::store("dynamodb", "-p tasklock-aws -p tasklock-dynamo -F dynamodb", &[])
     },
-    Part {
-        modules: Some(&["rabbitmq"]),
-        ..Part::store("rabbitmq", "-p tasklock-rabbitmq -F rabbitmq", &["rabbitmq-server", "openssl"])
-    },
+    Part::store("rabbitmq", "-p tasklock-rabbitmq -F rabbitmq", &["rabbitmq-server", "openssl"]),
     Part::new("record", "-p tasklock-record --all-features"),
+    Part::store(
+        "kubernetes",
+        "-p tasklock-kubernetes -F kubernetes",
+        &["kube-apiserver", "kube-scheduler", "etcd", "openssl"],
+    ),
+    Part::store("s3", "-p tasklock-s3 -F s3", &["minio", "openssl"]),
+    Part::store("mysql", "-p tasklock-mysql -F mysql", &["mariadbd", "mariadb", "openssl"]),
     Part {
-        modules: Some(&["kubernetes"]),
-        ..Part::store(
-            "kubernetes",
-            "-p tasklock-kubernetes -F kubernetes",
-            &["kube-apiserver", "kube-scheduler", "etcd", "openssl"],
-        )
-    },
-    Part { modules: Some(&["s3"]), ..Part::store("s3", "-p tasklock-s3 -F s3", &["minio", "openssl"]) },
-    Part {
-        modules: Some(&["mysql"]),
-        ..Part::store("mysql", "-p tasklock-mysql -F mysql", &["mariadbd", "mariadb", "openssl"])
-    },
-    Part {
-        modules: Some(&["etcd"]),
         namespaces: true,
         ..Part::store("etcd", "-p tasklock-etcd -F etcd", &["etcd", "etcdctl", "openssl", "curl"])
     },
@@ -93,7 +73,7 @@ pub(super) const PARTS: &[Part] = &[
         programs: &["redis-server", "postgres", "kill", "systemd-analyze", "fish", "zsh", "shellcheck"],
         with_servers: &["command"],
         namespaces: true,
-        ..Part::new("cli", "-p tasklock-cli")
+        ..Part::new("cli", "-p tasklock-cli -F server-tests")
     },
     Part {
         programs: &["redis-server", "postgres", "curl", "kill", "script", "prometheus", "promtool"],
@@ -117,7 +97,7 @@ impl Part {
             selection,
             targets: "",
             shares_full_build: false,
-            modules: None,
+            is_store: false,
             with_servers: &[],
             programs: &[],
             namespaces: false,
@@ -127,22 +107,33 @@ impl Part {
     }
 
     const fn store(name: &'static str, selection: &'static str, programs: &'static [&'static str]) -> Self {
-        Part { targets: "--lib --test stores", shares_full_build: true, programs, ..Part::new(name, selection) }
+        Part { targets: "--lib", is_store: true, shares_full_build: true, programs, ..Part::new(name, selection) }
     }
 
     pub(super) fn is_all(&self) -> bool {
         self.name == ALL.name
     }
 
+    /// Returns whether this test program needs the servers of this part.
+    pub(super) fn serves(&self, program: &str) -> bool {
+        self.with_servers.contains(&program) || self.is_store && self.name == program
+    }
+
+    /// Returns the test programs, as arguments of cargo.
+    pub(crate) fn targets(&self) -> impl Iterator<Item = &'static str> {
+        let store = self.is_store.then_some(["--test", self.name]);
+        self.targets.split_whitespace().chain(store.into_iter().flatten())
+    }
+
     /// Each task has the same selection, so that cargo compiles each dependency once.
-    pub(super) fn cargo(&self, task: &str) -> Command {
+    pub(super) fn cargo(&self, task: &str) -> Result<Command, Failure> {
         let mut command = cargo::command(task);
-        if self.shares_full_build && has_full_build() {
-            command.args(cargo::EVERYTHING);
+        if self.selection == EVERYTHING || self.shares_full_build && has_full_build() {
+            command.args(cargo::everything_but_stress()?);
         } else {
             command.args(self.packages());
         }
-        command
+        Ok(command)
     }
 
     fn has_package(&self, package: &str) -> bool {
@@ -152,7 +143,7 @@ impl Part {
     /// Returns the packages and features, as arguments of cargo.
     pub(crate) fn packages(&self) -> impl Iterator<Item = &'static str> {
         let harness =
-            self.modules.map(|_| "-p tasklock-tests -p tasklock-cli -p tasklock-examples -F tasklock-tests/cli");
+            self.is_store.then_some("-p tasklock-tests -p tasklock-cli -p tasklock-examples -F tasklock-tests/cli");
         [self.selection].into_iter().chain(harness).flat_map(str::split_whitespace)
     }
 
@@ -161,20 +152,29 @@ impl Part {
         if self.name == "docs" {
             return Ok(Vec::new());
         }
-        let mut built = cargo::artifacts(self.cargo("test").arg("--no-run").args(self.targets.split_whitespace()))?;
+        let mut built = cargo::artifacts(self.cargo("test")?.arg("--no-run").args(self.targets()))?;
         if self.examples && !self.targets.is_empty() {
-            built.extend(cargo::artifacts(self.cargo("build").arg("--examples"))?);
+            built.extend(cargo::artifacts(self.cargo("build")?.arg("--examples"))?);
         }
         built.retain(|program| self.has_package(&program.package));
-        if self.modules.is_some() || self.selection == EVERYTHING {
+        if self.is_store || self.selection == EVERYTHING {
             // This also lists the sources of each program, by which the tests notice an old one.
-            cargo::run(self.cargo("build").args(STARTED_BY_STORES))?;
+            cargo::run(self.cargo("build")?.args(STARTED_BY_STORES))?;
         }
         if self.is_all() {
             fs::copy(workspace().join("Cargo.lock"), full_build_marker()?)?;
         }
         Ok(built)
     }
+}
+
+/// Returns the names of the test programs of stores.
+pub(crate) fn stores() -> impl Iterator<Item = &'static str> {
+    PARTS.iter().filter(|part| part.is_store).map(|part| part.name)
+}
+
+pub(crate) fn is_store(program: &str) -> bool {
+    stores().any(|store| store == program)
 }
 
 /// Whether the tests of the whole workspace have been built with the present dependencies.
@@ -210,16 +210,15 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn each_test_program_is_in_a_part() {
-        let metadata = cargo::output(cargo::command("metadata").args(["--no-deps", "--format-version=1"])).unwrap();
-        let metadata: serde_json::Value = serde_json::from_str(&metadata).unwrap();
-        for package in metadata["packages"].as_array().unwrap() {
+        for package in cargo::packages().unwrap() {
             for program in package["targets"].as_array().unwrap().iter().filter(|program| program["test"] == true) {
                 let argument = match program["kind"][0].as_str().unwrap() {
                     kind @ ("bin" | "test" | "example") => format!("--{kind} {}", program["name"].as_str().unwrap()),
                     _ => "--lib".to_owned(),
                 };
                 let runs_it = |part: &Part| {
-                    let is_named = part.targets.is_empty() || part.targets.contains(&argument);
+                    let targets = part.targets().collect::<Vec<_>>().join(" ");
+                    let is_named = targets.is_empty() || targets.contains(&argument);
                     is_named && part.packages().any(|word| package["name"] == word)
                 };
                 assert!(PARTS.iter().any(runs_it), "{} {argument}", package["name"]);
@@ -228,10 +227,10 @@ mod tests {
     }
 
     #[test]
-    fn each_store_is_in_a_part() {
-        let main = read("tests/tests/stores/main.rs");
-        for module in main.lines().filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';')) {
-            assert!(PARTS.iter().any(|part| part.modules.is_some_and(|own| own.contains(&module))), "{module}");
+    fn each_folder_of_a_store_is_a_part() {
+        for folder in fs::read_dir(workspace().join("tests/tests/stores")).unwrap() {
+            let name = folder.unwrap().file_name().into_string().unwrap();
+            assert!(is_store(&name), "{name}");
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The Grafana dashboard in `docs/deploy/dashboard.json`, and the example `monitoring` that feeds it.
 
+#[cfg(feature = "stress")]
 mod long;
 
 use serde_json::Value;

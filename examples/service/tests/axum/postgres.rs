@@ -1,3 +1,4 @@
 //! The service on PostgreSQL.
 
+#[cfg(feature = "stress")]
 mod load;

@@ -180,6 +180,7 @@ async fn a_lost_lock_stops_the_import_but_keeps_the_job() {
     site.assert_done_once().await;
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use super::{IMPORT, Site};
 

@@ -1,5 +1,6 @@
 //! `docs/tutorial.md`, and its example `tutorial`.
 
+#[cfg(feature = "stress")]
 mod long;
 
 const PAGE: &str = include_str!("../../../../docs/tutorial.md");

@@ -109,6 +109,7 @@ async fn a_call_that_fails_only_in_the_race_gives_status_1() {
     assert!(status == 1 && report.contains("!!  race      not checked: calls to the store failed"), "{report}");
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use std::time::Duration;
 

@@ -175,6 +175,8 @@ fn sources(file: &str) -> Vec<String> {
     let folders = [
         "tests/tests/behaviour",
         "tests/tests/stores",
+        "tests/tests/stores/local",
+        "tests/tests/stores/redis",
         "tests/src",
         "tests/macros/tests/suite",
         "examples/tests/suite",
@@ -191,7 +193,10 @@ fn sources(file: &str) -> Vec<String> {
         _ if file.starts_with("tasklock") && file.contains('/') => {
             vec![root().join(file.replacen('/', "/src/", 1)).with_extension("rs")]
         }
-        _ => folders.map(|folder| root().join(format!("{folder}/{file}.rs"))).into(),
+        _ => {
+            let places = |folder| [format!("{folder}/{file}.rs"), format!("{folder}/{file}/main.rs")];
+            folders.into_iter().flat_map(places).map(|path| root().join(path)).collect()
+        }
     };
     paths.iter().filter_map(|path| fs::read_to_string(path).ok()).collect()
 }

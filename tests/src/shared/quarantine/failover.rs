@@ -22,7 +22,7 @@ pub trait Failover: Remote + Sized {
     fn crash(&self);
 }
 
-#[cfg(feature = "redis")]
+#[cfg(feature = "redis-fixture")]
 impl Failover for crate::servers::RedisServer {
     async fn pair() -> (Self, Self) {
         let pair = crate::servers::RedisPair::of(Self::start()).await;
@@ -43,7 +43,7 @@ impl Failover for crate::servers::RedisServer {
     }
 }
 
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-fixture")]
 impl Failover for crate::servers::postgres::Postgres {
     async fn pair() -> (Self, Self) {
         let primary = crate::servers::postgres::own_server().await;
@@ -68,7 +68,7 @@ impl Failover for crate::servers::postgres::Postgres {
     }
 }
 
-#[cfg(feature = "mysql")]
+#[cfg(feature = "mysql-fixture")]
 impl Failover for crate::servers::mysql::MySql {
     async fn pair() -> (Self, Self) {
         Self::with_replica(&[])

@@ -175,6 +175,7 @@ async fn dual_stack_and_fips_meet_each_source_of_an_endpoint() {
     }
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use super::*;
 

@@ -55,6 +55,7 @@ async fn a_scheduler_replaces_a_dead_holder_and_releases() {
     assert!(soon("tasklock leads", waiter).await.unwrap().fencing_token().get() > token);
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use super::*;
 

@@ -258,6 +258,7 @@ async fn certificates_work_as_people_save_them() {
     }
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use std::time::Duration;
 

@@ -100,6 +100,7 @@ async fn an_address_that_leads_to_several_servers_is_found() {
     assert!(error.to_string().contains("the address leads to several servers"), "{error}");
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use std::net::TcpListener;
 

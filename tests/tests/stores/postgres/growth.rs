@@ -115,6 +115,7 @@ async fn an_old_snapshot_slows_neither_the_renewal_of_a_reader_nor_an_inspection
     server.admin(uses).await;
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use super::*;
 

@@ -41,6 +41,7 @@ async fn slow_commits_cost_no_lock() {
     renewals.keep(&guard, 4).await;
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use super::*;
 
@@ -55,6 +56,7 @@ mod long {
     }
 }
 
+#[cfg(feature = "stress")]
 mod load {
     use tasklock_tests::shared::steady_load;
 

@@ -79,6 +79,7 @@ async fn a_batch_confirms_only_the_grant_with_its_token() {
     }
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use super::*;
 

@@ -19,6 +19,7 @@ async fn a_dead_waiting_writer_does_not_block_readers() {
     drop(soon("a second reader", there.rw("doc").read()).await.unwrap());
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use super::*;
 

@@ -87,6 +87,7 @@ async fn all_adds_few_entries_to_pg_stat_statements() {
     }
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use super::*;
 

@@ -1,5 +1,6 @@
 //! Connections whose replies arrive after their time limit, or never. They only bridge the gap until the next one.
 
+#[cfg(feature = "stress")]
 mod long {
     use std::{sync::Arc, time::Duration};
 

@@ -158,6 +158,7 @@ async fn joined_writes_yield_to_a_sweep() {
     assert_eq!(server.count(WRITTEN).await, 10);
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use std::sync::{
         Arc,

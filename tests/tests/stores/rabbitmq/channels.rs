@@ -73,6 +73,7 @@ async fn a_channel_without_a_consumer_is_used_again() {
     assert!(before.len() >= 2 && after.iter().all(|channel| before.contains(channel)), "{before:?} {after:?}");
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use futures_util::future::join_all;
 

@@ -262,6 +262,7 @@ async fn strong_fencing_is_refused() {
     assert!(builder(&url).await.demand(Demand::new().fencing(Fencing::Weak).fair().notifies()).build().is_ok());
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use super::*;
 

@@ -226,6 +226,7 @@ async fn long_keys_name_different_locks() {
     assert!(there.acquire_if_free(&one).await.unwrap().is_none());
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use super::*;
 

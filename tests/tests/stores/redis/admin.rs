@@ -138,6 +138,7 @@ async fn a_lock_with_many_readers_is_listed() {
     assert_eq!(page[0].1.holders().count(), 8100);
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use super::*;
 

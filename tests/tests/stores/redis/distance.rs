@@ -137,6 +137,7 @@ async fn an_overload_on_a_very_narrow_link_fails_no_call() {
     assert!(load.failures() == 0 && load.successes() > 1_000, "{} of {}", load.failures(), load.successes());
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use tasklock_tests::servers::{RedisCluster, RedisSentinels};
 

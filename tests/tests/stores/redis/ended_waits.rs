@@ -37,6 +37,7 @@ async fn a_lost_subscription_is_no_outage() {
     assert!(error.is_contended(), "{error}");
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use super::*;
 

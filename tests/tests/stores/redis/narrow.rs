@@ -1,5 +1,6 @@
 //! Connections that keep working, but carry their replies at only 27 kbit/s together.
 
+#[cfg(feature = "stress")]
 mod long {
     use std::{
         sync::{

@@ -424,6 +424,7 @@ impl ByHand {
     }
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use super::*;
 

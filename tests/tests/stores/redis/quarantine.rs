@@ -7,6 +7,7 @@ mod failovers;
 mod former_version;
 mod healthy;
 mod hosted;
+#[cfg(feature = "stress")]
 mod long;
 mod relay;
 mod restarts;

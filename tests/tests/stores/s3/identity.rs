@@ -96,6 +96,7 @@ async fn token_files_work_as_people_save_them() {
     }
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use super::*;
 

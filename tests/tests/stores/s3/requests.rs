@@ -303,6 +303,7 @@ async fn a_try_succeeds_if_each_idle_connection_breaks_at_its_next_use() {
     assert!(lock.acquire_if_free("job").await.unwrap().is_some());
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 

@@ -9,7 +9,7 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::redis::restricted::one_shard;
+use crate::restricted::one_shard;
 
 /// What the relay does with a command.
 #[derive(Clone, Debug)]

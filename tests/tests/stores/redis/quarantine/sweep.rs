@@ -271,6 +271,7 @@ async fn no_fault_ends_a_quarantine() {
     refusal(&lock, "job").await;
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use super::*;
 

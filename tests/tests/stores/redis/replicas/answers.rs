@@ -162,6 +162,7 @@ async fn without_the_setting_no_call_waits_and_no_read_writes() {
     assert!(!server.counts().await.contains_key("wait"));
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use tasklock_tests::{eventually, shared::suites::run_all};
 

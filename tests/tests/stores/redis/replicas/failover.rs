@@ -57,6 +57,7 @@ async fn a_job_does_not_run_at_both_masters() {
     assert_eq!(shell.read("runs"), "second\n");
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use std::time::Duration;
 

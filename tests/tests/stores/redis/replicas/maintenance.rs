@@ -12,6 +12,7 @@ fn the_script_passes_shellcheck() {
     assert!(output.status.success(), "{}", text(&output.stdout));
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use std::{
         fs::{self, Permissions},

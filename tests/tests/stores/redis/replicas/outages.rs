@@ -122,6 +122,7 @@ async fn wait_does_not_block_the_connection_of_the_application() {
     assert!(seen.contains("cmd=client"), "{seen}");
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use tokio::time::sleep;
 

@@ -9,7 +9,7 @@ use tasklock_tests::{
 };
 
 use super::{locker, url};
-use crate::redis::restricted::without;
+use crate::restricted::without;
 
 #[test]
 fn each_address_but_a_quorum_takes_a_number() {
@@ -72,6 +72,7 @@ async fn doctor_mentions_the_setting_and_reports_what_it_lacks() {
     assert!(!text(&denied.stdout).contains("start the server"), "{denied:?}");
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use std::time::Duration;
 

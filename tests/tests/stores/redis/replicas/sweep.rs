@@ -176,6 +176,7 @@ async fn sweep(scenario: Scenario) {
     assert_ne!(conflicts(scenario, 0, calls).await, [0; 0], "the sweep must fail without the setting");
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use super::{Scenario, sweep};
 

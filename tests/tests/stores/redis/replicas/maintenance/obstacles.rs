@@ -1,5 +1,6 @@
 //! Permissions, logins and missing programs that the script must overcome or name.
 
+#[cfg(feature = "stress")]
 mod long {
     use std::{
         env,

@@ -17,6 +17,7 @@ mod late_writes;
 mod migration;
 mod notifications;
 mod offline;
+#[cfg(feature = "stress")]
 mod partitions;
 mod passwords;
 mod pools;

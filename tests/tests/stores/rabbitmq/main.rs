@@ -4,6 +4,7 @@ mod channels;
 mod connecting;
 mod format;
 mod input;
+#[cfg(feature = "stress")]
 mod partitions;
 mod processes;
 mod session;
@@ -34,6 +35,7 @@ async fn a_service_starts_while_its_store_is_down() {
     start_behind(server, Gates::before(&server.url())).await;
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use tasklock_tests::{
         servers::Server,

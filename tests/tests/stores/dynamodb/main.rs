@@ -5,6 +5,7 @@ mod connecting;
 mod faults;
 mod identity;
 mod input;
+#[cfg(feature = "stress")]
 mod long;
 mod many;
 mod processes;

@@ -317,6 +317,7 @@ async fn one_holder_at_a_time_through_restarts() {
     }
 }
 
+#[cfg(feature = "stress")]
 mod load {
     use super::*;
 

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod members;
+#[cfg(feature = "stress")]
 mod partitions;
 mod security;
 

@@ -20,7 +20,7 @@ async fn quorum_with_threads_and_two_of_five_down() {
 #[tokio::test]
 async fn quorum_with_no_more_rights_than_it_needs() {
     let quorum = RedisQuorum::start(PATIENT).await;
-    let page = include_str!("../../../../docs/stores/redis-quorum.md");
+    let page = include_str!("../../../../../docs/stores/redis-quorum.md");
     let documented = page.lines().find(|line| line.starts_with("ACL SETUSER locks ")).unwrap();
     // The suite uses its own key prefixes.
     let rule = documented.replace("~{tasklock:*}:1:*", "~{*}:1:*");

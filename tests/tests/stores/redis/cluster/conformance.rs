@@ -11,7 +11,7 @@ use tasklock_tests::{
 #[tokio::test]
 async fn a_cluster_with_no_more_rights_than_it_needs() {
     let cluster = RedisCluster::start().await;
-    let page = include_str!("../../../../docs/stores/redis-replicas.md");
+    let page = include_str!("../../../../../docs/stores/redis-replicas.md");
     let documented = page.lines().find(|line| line.starts_with("ACL SETUSER locks-cluster ")).unwrap();
     // The suite uses its own key prefixes.
     let rule = documented.replace("~{tasklock:*}:1:*", "~{*}:1:*");

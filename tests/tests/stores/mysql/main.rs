@@ -2,6 +2,7 @@
 
 mod faults;
 mod logins;
+#[cfg(feature = "stress")]
 mod partitions;
 mod quarantine;
 

@@ -1,7 +1,8 @@
-//! Redis: one server, or a master with sentinels.
+//! Redis: one server, a master with sentinels, a [`cluster`] and a [`quorum`].
 
 mod admin;
 mod calls;
+mod cluster;
 mod conformance;
 mod crowds;
 mod deadlocks;
@@ -15,16 +16,20 @@ mod handoff;
 mod input;
 mod late;
 mod late_notifications;
+#[cfg(feature = "stress")]
 mod load;
 mod logins;
+#[cfg(feature = "stress")]
 mod long;
 mod modes;
 mod narrow;
 mod offline;
 mod outage;
+#[cfg(feature = "stress")]
 mod partitions;
 mod pools;
 mod quarantine;
+mod quorum;
 mod releases;
 mod replicas;
 mod restricted;
@@ -36,9 +41,17 @@ mod sentinel;
 mod sets;
 mod slow_sentinels;
 mod tls;
+mod tls_certificates;
 mod waiting;
 
+use std::alloc::System;
+
+use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 use tasklock_tests::{servers::RedisServer, shared_tests};
+
+/// Counts allocations, and the memory in use.
+#[global_allocator]
+static MEMORY: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 shared_tests!(RedisServer {
     server: own,

@@ -4,6 +4,7 @@ mod conformance;
 mod faults;
 mod input;
 mod late;
+#[cfg(feature = "stress")]
 mod long;
 mod scripts;
 mod votes;

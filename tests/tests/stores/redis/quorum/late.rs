@@ -121,6 +121,7 @@ async fn failed_tries_do_not_prevent_a_mend() {
     }
 }
 
+#[cfg(feature = "stress")]
 mod long {
     use tasklock_tests::{
         servers::{RedisQuorum, Remote, Server},

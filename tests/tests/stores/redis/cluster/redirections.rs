@@ -1,5 +1,6 @@
 //! Two nodes that each believe the other to have a slot.
 
+#[cfg(feature = "stress")]
 mod long {
     use std::time::{Duration, Instant};
 

@@ -9,6 +9,7 @@ mod keys;
 mod races;
 mod requests;
 mod shapes;
+#[cfg(feature = "stress")]
 mod versions;
 
 use tasklock_tests::{
