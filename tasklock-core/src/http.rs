@@ -120,7 +120,7 @@ mod tests {
         let quarantine = BackendError::quarantine("a restart", Duration::from_secs(30), "wait");
         assert_eq!(answer(quarantine.into()), (503, Some("1".to_owned())));
         assert_eq!(answer(LockError::ShutDown), (503, Some("1".to_owned())));
-        assert_eq!(answer(crate::key::name::InvalidKey::Empty.into()), (400, None));
+        assert_eq!(answer(crate::model::key::name::InvalidKey::Empty.into()), (400, None));
         assert_eq!(answer(LockError::NoMember { pool: key.clone(), member: "x".into() }), (404, None));
         assert_eq!(answer("x".parse::<crate::Ticket>().unwrap_err().into()), (400, None));
         assert_eq!(answer(LockError::TicketEnded { key: key.clone() }), (410, None));

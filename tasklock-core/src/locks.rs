@@ -32,7 +32,6 @@ pub use crate::kinds::{
     value::LockValue,
 };
 pub use crate::{
-    ending::ReleaseOutcome,
     jobs::{
         job::Job,
         job_status::{FailureCause, JobFailure, JobPause, JobRun, JobSchedule, JobStart, JobStatus, PastRun},
@@ -45,5 +44,6 @@ pub use crate::{
         tick::Tick,
     },
     locker::guards::Guards,
+    model::ending::ReleaseOutcome,
     tickets::{parked::ParkedLock, resumed::ResumedGuard},
 };

@@ -15,7 +15,10 @@ use super::{
     transfer::Transfer,
     value_store::ValueStore,
 };
-use crate::{error::BackendError, holder::LockState, key::name::Key, lease_id::LeaseId};
+use crate::{
+    error::BackendError,
+    model::{holder::LockState, key::name::Key, lease_id::LeaseId},
+};
 
 /// The interface to one kind of store. Implement this trait to write a backend.
 ///

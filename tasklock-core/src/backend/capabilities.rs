@@ -7,8 +7,8 @@ use crate::{
         InvalidOption, LockError,
         missing::{PERMITS, POOLS, SHARED},
     },
-    mode::Mode,
-    options::Ttl,
+    model::mode::Mode,
+    policy::options::Ttl,
 };
 
 /// How reliably the fencing tokens of a backend rise. See [`FencingToken`](crate::FencingToken).

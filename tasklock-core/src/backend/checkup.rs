@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::request::{BoxFuture, StepResult};
-use crate::key::name::Key;
+use crate::model::key::name::Key;
 
 /// Finds settings of the store that endanger locks. Users call [`Locker::findings`](crate::Locker::findings).
 pub trait Checkup: Send + Sync {

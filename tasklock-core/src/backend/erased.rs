@@ -7,7 +7,10 @@ use super::{
     capabilities::Capabilities,
     request::{AcquireReply, BoxFuture, Claim, Event, ReleaseReply, RenewReply, Request, StepResult, WaitReply},
 };
-use crate::{error::BackendError, holder::LockState, key::name::Key};
+use crate::{
+    error::BackendError,
+    model::{holder::LockState, key::name::Key},
+};
 
 pub(crate) trait DynLock: Send + Sync {
     fn capabilities(&self) -> &Capabilities;

@@ -8,7 +8,10 @@ use std::{
 use tokio::sync::Notify;
 
 use super::request::Event;
-use crate::{ending::LossReason, lease_id::LeaseId, mutex::lock};
+use crate::{
+    model::{ending::LossReason, lease_id::LeaseId},
+    runtime::mutex::lock,
+};
 
 /// Reports broken locks to all clones of a backend in this process.
 ///

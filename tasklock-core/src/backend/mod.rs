@@ -31,8 +31,10 @@ pub use self::{
     withdrawn::Withdrawn,
 };
 pub use crate::{
-    clock::{Clock, Mono, wall_micros},
     error::{Applied, BackendError},
-    lease_id::LeaseId,
-    mode::{Choice, Mode},
+    model::{
+        lease_id::LeaseId,
+        mode::{Choice, Mode},
+    },
+    runtime::clock::{Clock, Mono, wall_micros},
 };

@@ -9,11 +9,9 @@ use super::{
 };
 use crate::{
     error::{BackendError, LockError},
-    holder::LockState,
-    key::name::Key,
-    lease_id::LeaseId,
-    mutex::lock,
-    options::Ttl,
+    model::{holder::LockState, key::name::Key, lease_id::LeaseId},
+    policy::options::Ttl,
+    runtime::mutex::lock,
 };
 
 /// The features that a store may have, judging by its address. The estimate is optimistic, so being offline never makes

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::request::{BoxFuture, StepResult};
-use crate::{holder::LockState, key::name::Key};
+use crate::model::{holder::LockState, key::name::Key};
 
 /// Stores the members of pools. A pool is a named set, for example of licences. Each member has at most one holder.
 ///

@@ -4,15 +4,17 @@ use std::pin::Pin;
 use std::{num::NonZeroU32, sync::Arc, time::Duration};
 
 use crate::{
-    clock::Mono,
-    ending::LossReason,
     error::BackendError,
-    holder::{Holder, Owner},
-    key::name::Key,
-    lease_id::LeaseId,
-    mode::{Choice, Mode},
-    options::Ttl,
-    token::FencingToken,
+    model::{
+        ending::LossReason,
+        holder::{Holder, Owner},
+        key::name::Key,
+        lease_id::LeaseId,
+        mode::{Choice, Mode},
+        token::FencingToken,
+    },
+    policy::options::Ttl,
+    runtime::clock::Mono,
 };
 
 /// The future that a method of an [extension](crate::backend::Extensions) returns: write `Box::pin(async move { … })`.

@@ -1,7 +1,7 @@
 //! [`Transfer`]: the optional step by which a lock changes hands without becoming free.
 
 use super::request::{BoxFuture, Claim, Request, StepResult};
-use crate::{
+use crate::model::{
     holder::{Holder, LockState},
     key::name::Key,
     token::FencingToken,

@@ -10,7 +10,11 @@ use std::{
 };
 
 use super::request::StepResult;
-use crate::{clock::Mono, error::BackendError, lease_id::LeaseId, mutex::lock};
+use crate::{
+    error::BackendError,
+    model::lease_id::LeaseId,
+    runtime::{clock::Mono, mutex::lock},
+};
 
 /// Remembers withdrawn lease IDs for a minute, in the memory of this process.
 ///

@@ -6,9 +6,11 @@ use super::Locker;
 use crate::{
     driver::{inspect::Stats, shutdown::Drained},
     error::LockError,
-    holder::LockState,
-    key::name::{IntoKey, Key},
     locker::admin::Availability,
+    model::{
+        holder::LockState,
+        key::name::{IntoKey, Key},
+    },
 };
 
 impl Locker {

@@ -15,7 +15,7 @@ use tokio::{runtime::Handle, task::coop::unconstrained};
 
 use crate::{
     error::LockError,
-    no_wait::{NoWait, runs_tasks, thread_is_ending},
+    runtime::no_wait::{NoWait, runs_tasks, thread_is_ending},
 };
 
 /// Fails on a thread that runs tokio tasks, because they would stop. `instead` is the call to await.

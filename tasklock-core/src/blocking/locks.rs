@@ -20,7 +20,7 @@ use crate::{
         running::{self, BodyOptions, Leases},
     },
     locks::{self, PoolGuard},
-    options::{Options, Ttl, setters},
+    policy::options::{Options, Ttl, setters},
 };
 
 macro_rules! lock {

@@ -11,10 +11,10 @@ use super::{
 };
 use crate::{
     driver::background::Background,
-    ending::ReleaseOutcome,
     error::LockError,
     locker::lease::Lease,
-    options::{Ttl, Wait},
+    model::ending::ReleaseOutcome,
+    policy::options::{Ttl, Wait},
     tickets::{parked, resumed},
 };
 

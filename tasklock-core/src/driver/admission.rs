@@ -39,12 +39,14 @@ use tokio::{
 
 use crate::{
     backend::BoxFuture,
-    call_context::Priority,
-    clock::{Clock, Mono, nanos, rounded},
     error::BackendError,
-    mutex::lock,
+    policy::time_limits::{BACKLOG, StoreHealth},
     report::audience::QueueGauge,
-    time_limits::{BACKLOG, StoreHealth},
+    runtime::{
+        call_context::Priority,
+        clock::{Clock, Mono, nanos, rounded},
+        mutex::lock,
+    },
 };
 
 /// How often a queued call checks whether the store still answers.

@@ -14,7 +14,7 @@ use super::{
     stalls::Stalls,
     watchdog::{self, Watched},
 };
-use crate::{
+use crate::runtime::{
     clock::{Clock, Mono},
     workers::share_woken_task,
 };

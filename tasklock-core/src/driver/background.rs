@@ -15,7 +15,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{error::LockError, mutex::lock, time_limits::CLEANUP_WAIT};
+use crate::{error::LockError, policy::time_limits::CLEANUP_WAIT, runtime::mutex::lock};
 
 /// A current-thread runtime in its own thread.
 pub(crate) struct Background {

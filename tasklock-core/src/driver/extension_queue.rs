@@ -5,7 +5,7 @@ use tokio::sync::oneshot;
 use super::followup::Extended;
 use crate::{
     engine::{Change, Input, TaskId},
-    options::Ttl,
+    policy::options::Ttl,
 };
 
 /// A renewal that a holder has requested.

@@ -15,13 +15,11 @@ use super::{
     store::PendingCall,
 };
 use crate::{
-    call_context::Priority,
-    ending::ReleaseOutcome,
     engine::{CallId, TaskId},
     error::{BackendError, LockError},
-    key::name::Key,
+    model::{ending::ReleaseOutcome, key::name::Key, token::FencingToken},
     report::reporter::Report,
-    token::FencingToken,
+    runtime::call_context::Priority,
 };
 
 #[derive(Default)]

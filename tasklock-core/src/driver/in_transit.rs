@@ -10,7 +10,7 @@ use std::{
 
 use tokio_util::sync::CancellationToken;
 
-use crate::{key::name::Key, mutex::lock};
+use crate::{model::key::name::Key, runtime::mutex::lock};
 
 /// The number of keys for which an empty table keeps its memory.
 const KEPT_CAPACITY: usize = 64;

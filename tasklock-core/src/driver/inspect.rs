@@ -3,7 +3,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use super::driver::Driver;
-use crate::{
+use crate::model::{
     holder::{Holder, LockState},
     key::name::Key,
     mode::Mode,
@@ -29,7 +29,7 @@ impl Driver {
 
     /// Ends all leases of `key`, as if the store had lost them.
     #[cfg(feature = "testing")]
-    pub(crate) fn lose_all(self: &Arc<Self>, key: &Key, reason: crate::ending::LossReason) -> usize {
+    pub(crate) fn lose_all(self: &Arc<Self>, key: &Key, reason: crate::model::ending::LossReason) -> usize {
         let mut lost = 0;
         for place in self.in_use() {
             let leases: Vec<_> = match self.stripes.at(place.stripe.into()).slot(place.slot) {

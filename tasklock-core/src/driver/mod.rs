@@ -19,7 +19,7 @@
 //! 5. The [`Alarm`](alarm::Alarm) wakes the renewer. If a blocked worker stops the timers, the [`watchdog`] wakes
 //!    another worker.
 //! 6. The [`Admission`](admission::Admission) limits the calls in flight, and further ones wait.
-//! 7. [`timed_call`] ends a call without a reply, when [`time_limits`](crate::time_limits) says so.
+//! 7. [`timed_call`] ends a call without a reply, when [`time_limits`](crate::policy::time_limits) says so.
 
 pub(crate) mod admission;
 mod alarm;

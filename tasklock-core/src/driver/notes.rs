@@ -11,11 +11,11 @@ use super::{
 };
 use crate::{
     backend::Intent,
-    clock::Mono,
     engine::{Answer, Call, StoreCall},
     error::BackendError,
-    holder::Holder,
+    model::holder::Holder,
     report::reporter::Report,
+    runtime::clock::Mono,
 };
 
 /// The log warns about a lock that is held for this many ttls, because its holder may have forgotten to release it.

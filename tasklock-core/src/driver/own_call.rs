@@ -12,7 +12,7 @@ use std::{
 use tokio::runtime::Handle;
 
 use super::mailbox::wake;
-use crate::mutex::lock;
+use crate::runtime::mutex::lock;
 
 /// A call to the store that a task makes itself, because switching to another task takes longer than the rest of an
 /// acquisition.

@@ -8,12 +8,14 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{admission::Admitted, diagnosis::Symptom, driver::Driver, store::caught};
 use crate::{
     backend::{StepResult, erased::DynLock},
-    call_context::Priority,
-    clock::{Mono, rounded},
     error::{BackendError, LockError, missing},
-    key::name::Key,
+    model::key::name::Key,
+    policy::time_limits::{CallTimer, QUERY_TIMEOUT, TimeLimit},
     report::observer::Observed,
-    time_limits::{CallTimer, QUERY_TIMEOUT, TimeLimit},
+    runtime::{
+        call_context::Priority,
+        clock::{Mono, rounded},
+    },
 };
 
 /// The options of a query, such as how long it waits for admission and for its answer.

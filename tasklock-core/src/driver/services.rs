@@ -9,9 +9,9 @@ use tokio::runtime::Handle;
 
 use super::{admission::Admission, alarm::Alarm, closing::Closing, store::StoreAdapter};
 use crate::{
-    clock::Clock,
-    key::name::Key,
+    model::key::name::Key,
     report::reporter::{Report, Reporter},
+    runtime::clock::Clock,
 };
 
 /// The parts of a driver that belong to no key. A step of one key gets these, and cannot reach other keys.

@@ -2,7 +2,7 @@
 
 use std::{sync::Mutex, time::Duration};
 
-use crate::{clock::Mono, mutex::lock};
+use crate::runtime::{clock::Mono, mutex::lock};
 
 /// The shortest delay that counts as a stall. A busy machine is enough to cause shorter delays.
 const SHORTEST: Duration = Duration::from_millis(25);

@@ -17,13 +17,11 @@ use crate::{
         AcquireReply, Busy, Claim, Intent, ReleaseReply, RenewReply, Request, StepResult, WaitReply,
         erased::{DynLock, gone},
     },
-    clock::{Mono, rounded},
     engine::{Answer, Call, Failure, Policy, Renewal, StoreCall},
     error::{Applied, BackendError},
-    holder::Holder,
-    key::name::Key,
-    lease_id::LeaseId,
-    options::{Options, Ttl},
+    model::{holder::Holder, key::name::Key, lease_id::LeaseId},
+    policy::options::{Options, Ttl},
+    runtime::clock::{Mono, rounded},
 };
 
 const PANICKED: &str = "the backend panicked";

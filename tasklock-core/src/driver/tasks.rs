@@ -13,13 +13,11 @@ use super::{
     services::Services,
 };
 use crate::{
-    clock::Mono,
     engine::{CallId, TaskId, Waiter},
     error::BackendError,
-    holder::Holder,
-    key::name::Key,
-    lease_id::LeaseId,
+    model::{holder::Holder, key::name::Key, lease_id::LeaseId},
     report::reporter::Report,
+    runtime::clock::Mono,
 };
 
 /// The tasks of one key. `task_timers.rs` runs their timers, and `notes.rs` records the store's replies for them.

@@ -12,14 +12,11 @@ use super::{
 };
 use crate::{
     backend::{Claim, Grant, Request, Validity},
-    ending::ReleaseOutcome,
     engine::{Answer, Input, StoredGrant},
     error::{BackendError, LockError, missing},
-    mode::Mode,
-    options::Options,
-    part::Part,
+    model::{ending::ReleaseOutcome, mode::Mode, token::FencingToken},
+    policy::{options::Options, part::Part},
     report::reporter::Report,
-    token::FencingToken,
 };
 
 impl Driver {

@@ -11,7 +11,7 @@ use std::{
     thread::{self, Thread},
 };
 
-use crate::{
+use crate::runtime::{
     clock::{Clock, Mono},
     mutex::lock,
 };

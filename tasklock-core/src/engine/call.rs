@@ -5,11 +5,9 @@ use std::{sync::Arc, time::Duration};
 use super::ids::{CallId, TaskId};
 use crate::{
     backend::{Grant, Intent, ReservedTokens, Validity},
-    call_context::Priority,
-    clock::Mono,
-    options::Options,
-    time_limits::TimeLimit,
-    token::FencingToken,
+    model::token::FencingToken,
+    policy::{options::Options, time_limits::TimeLimit},
+    runtime::{call_context::Priority, clock::Mono},
 };
 
 /// The name of a pool's member.

@@ -9,13 +9,13 @@ use super::{
     policy::Policy,
 };
 use crate::{
-    call_context::Priority,
-    clock::Mono,
-    ending::{LossReason, ReleaseOutcome},
-    lease_id::LeaseId,
-    options::Options,
-    retry::RetryPolicy,
-    token::FencingToken,
+    model::{
+        ending::{LossReason, ReleaseOutcome},
+        lease_id::LeaseId,
+        token::FencingToken,
+    },
+    policy::{options::Options, retry::RetryPolicy},
+    runtime::{call_context::Priority, clock::Mono},
 };
 
 /// The time and the settings of a step, and the receiver of its effects.

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::call::Renewal;
-use crate::{backend::ReservedTokens, clock::Mono, token::FencingToken};
+use crate::{backend::ReservedTokens, model::token::FencingToken, runtime::clock::Mono};
 
 /// After this time the process checks again whether other processes wait.
 const CHECK_AFTER: Duration = Duration::from_millis(10);

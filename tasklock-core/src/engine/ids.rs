@@ -1,6 +1,6 @@
 //! What identifies tasks, and calls to the store.
 
-use crate::lease_id::LeaseId;
+use crate::model::lease_id::LeaseId;
 
 /// Identifies one acquisition by one task, from the wait to the release. A later acquisition has a higher ID.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

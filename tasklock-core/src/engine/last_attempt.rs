@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use super::{call::Call, effect::Context, lease::StoreLease, wait_queue::WaitQueue};
-use crate::clock::Mono;
+use crate::runtime::clock::Mono;
 
 /// An attempt that finds the lock free may need a read and a write, so it takes longer than one that finds it held.
 const ROUND_TRIPS: u32 = 3;

@@ -20,7 +20,7 @@
 use std::{collections::VecDeque, ops::RangeInclusive, time::Duration};
 
 use super::{effect::Context, ids::TaskId, input::Waiter};
-use crate::clock::Mono;
+use crate::runtime::clock::Mono;
 
 /// How many callers in a row must give up, and by which factor their ages may differ. The cancelled body is the last of
 /// them. Timeouts that vary, such as a request's deadline, need more callers to tell them from disconnects.

@@ -6,7 +6,10 @@
 use std::sync::Arc;
 
 use super::{call::Failure, effect::AcquireError};
-use crate::{clock::Mono, options::Options, retry::TRY_ATTEMPTS, time_limits::TimeLimit};
+use crate::{
+    policy::{options::Options, retry::TRY_ATTEMPTS, time_limits::TimeLimit},
+    runtime::clock::Mono,
+};
 
 /// The attempts of one task to acquire all of its keys at once.
 #[derive(Clone, Debug)]

@@ -12,7 +12,7 @@ use std::{
 use tokio::{join, select, time::sleep};
 
 use super::{job_status::FailureCause, retry_rule::Warn};
-use crate::retry::RetryPolicy;
+use crate::policy::retry::RetryPolicy;
 
 /// The backoff between attempts, for the option `retries`.
 const BACKOFF: RetryPolicy =

@@ -5,16 +5,16 @@ use std::thread;
 
 use super::warning::Warning;
 use crate::{
-    clock::Mono,
     driver::driver::Driver,
-    key::name::Key,
     kinds::keyed::KeyLock,
     locker::lease::Lease,
+    model::key::name::Key,
     report::{
         observer::Observed,
         outcome::JobOutcome,
         reporter::{Mistake, Report},
     },
+    runtime::clock::Mono,
 };
 
 /// Logs a warning. An overdue tick is also reported to observers and metrics.

@@ -30,7 +30,10 @@ use super::{
     tick::number_of,
     warning::Warning,
 };
-use crate::{ending::LossReason, error::LockError, locker::current::current, mutex::lock, retry::ERROR_PAUSES};
+use crate::{
+    error::LockError, locker::current::current, model::ending::LossReason, policy::retry::ERROR_PAUSES,
+    runtime::mutex::lock,
+};
 
 /// A tick is overdue when it has waited this long for the job of an earlier tick.
 const GRACE: Duration = Duration::from_secs(1);

@@ -21,12 +21,13 @@ use super::{
 use crate::{
     backend::value_store::When,
     error::{InvalidOption, LockError},
-    holder::Owner,
-    key::name::{IntoKey, Key},
     kinds::{keyed::KeyLock, value::LockValue},
     locker::locker::Locker,
-    options::Ttl,
-    part::Part,
+    model::{
+        holder::Owner,
+        key::name::{IntoKey, Key},
+    },
+    policy::{options::Ttl, part::Part},
 };
 
 /// How many jobs a listing reads concurrently.

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use crate::holder::Owner;
+use crate::model::holder::Owner;
 
 /// All that the store knows about a job. Made by [`Job::status`](crate::locks::Job::status).
 #[derive(Clone, PartialEq, Eq, Debug)]

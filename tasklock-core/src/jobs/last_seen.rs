@@ -2,7 +2,7 @@
 
 use std::sync::Mutex;
 
-use crate::mutex::lock;
+use crate::runtime::mutex::lock;
 
 /// The text of a value, as this run has last read or written it.
 ///

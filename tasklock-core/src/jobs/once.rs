@@ -21,10 +21,10 @@ use super::{
 };
 use crate::{
     error::{InvalidOption, LockError},
-    key::name::IntoKey,
     kinds::keyed::KeyLock,
     locker::locker::Locker,
-    options::{Options, Wait, setters},
+    model::key::name::IntoKey,
+    policy::options::{Options, Wait, setters},
     report::reporter::Mistake,
 };
 

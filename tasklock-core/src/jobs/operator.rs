@@ -14,8 +14,8 @@ use super::{job::Job, pause_record::PauseRecord, tick::stored_now};
 use crate::{
     backend::value_store::When,
     error::{InvalidOption, LockError},
-    holder::{Holder, LockState},
-    options::Ttl,
+    model::holder::{Holder, LockState},
+    policy::options::Ttl,
 };
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);

@@ -13,7 +13,11 @@ use std::{fmt, future::Future, time::Duration};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    clock::rounded, error::LockError, kinds::keyed::KeyLock, locker::guard::Guard, options::Wait, retry::ERROR_PAUSES,
+    error::LockError,
+    kinds::keyed::KeyLock,
+    locker::guard::Guard,
+    policy::{options::Wait, retry::ERROR_PAUSES},
+    runtime::clock::rounded,
 };
 
 /// How long to retry permanent errors from a store that has worked before. Permissions can vanish briefly while they

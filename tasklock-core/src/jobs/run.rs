@@ -71,17 +71,13 @@ use super::{
 };
 use crate::{
     driver::shutdown::RunningJob,
-    ending::LossReason,
     error::{BackendError, InvalidOption, LockError},
-    holder::Holder,
     kinds::keyed::KeyLock,
-    lease_id::LeaseId,
     locker::{guard::Guard, held::Held, lease::Lease, running},
-    mutex::lock,
-    options::ReleaseMode,
-    part::Part,
+    model::{ending::LossReason, holder::Holder, lease_id::LeaseId},
+    policy::{options::ReleaseMode, part::Part, retry::ERROR_PAUSES},
     report::outcome::JobOutcome,
-    retry::ERROR_PAUSES,
+    runtime::mutex::lock,
 };
 
 /// How often one instance repeats a tick whose run has lost its lock. There is a limit because the job itself may be the cause.

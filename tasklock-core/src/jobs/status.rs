@@ -11,7 +11,7 @@ use super::{
     past_runs::PastRuns,
     tick::time_of,
 };
-use crate::holder::Owner;
+use crate::model::holder::Owner;
 
 const MAX_EXPRESSION: usize = 2000;
 /// A tick that is further ahead than this, in ms, comes from a wrong clock. The tick of a local day is ahead by less.

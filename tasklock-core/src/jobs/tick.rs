@@ -112,7 +112,7 @@ pub(super) fn time_of(number: u64) -> SystemTime {
 /// Returns the time by which jobs date their runs and pauses. In a seeded test, it follows the paused clock.
 pub(super) fn wall_clock() -> SystemTime {
     #[cfg(feature = "testing")]
-    if let Some(now) = crate::replay::wall_clock() {
+    if let Some(now) = crate::runtime::replay::wall_clock() {
         return now;
     }
     SystemTime::now()

@@ -10,7 +10,7 @@ use crate::{
     backend::value_store::{MAX_VALUE_BYTES, When},
     error::{Applied, LockError},
     kinds::value::LockValue,
-    options::Ttl,
+    policy::options::Ttl,
 };
 
 /// The number of ticks that the store remembers for each job.

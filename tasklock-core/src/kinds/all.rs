@@ -8,14 +8,14 @@ use super::{
 };
 use crate::{
     error::LockError,
-    key::name::{IntoKey, Key},
     locker::{
         guards::Guards,
         lease::Lease,
         locker::Locker,
         synchronized::{synchronized, unless_held},
     },
-    options::{Options, setters},
+    model::key::name::{IntoKey, Key},
+    policy::options::{Options, setters},
 };
 
 /// A lock on several keys: all of them, or none. Made by [`Locker::all`].

@@ -6,11 +6,7 @@ use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 
 use super::target::{Parts, Target};
 use crate::{
-    clock::Mono,
     error::LockError,
-    holder::Holder,
-    key::name::{IntoKey, Key},
-    lease_id::LeaseId,
     locker::{
         acquire::acquire,
         guard::Guard,
@@ -18,8 +14,16 @@ use crate::{
         locker::Locker,
         synchronized::{synchronized, unless_held},
     },
-    options::{Options, setters},
-    part::Part,
+    model::{
+        holder::Holder,
+        key::name::{IntoKey, Key},
+        lease_id::LeaseId,
+    },
+    policy::{
+        options::{Options, setters},
+        part::Part,
+    },
+    runtime::clock::Mono,
 };
 
 /// The most keys that one call tries concurrently.

@@ -4,7 +4,6 @@ use std::{future::Future, num::NonZeroU32, pin::pin, slice, sync::Arc};
 
 use crate::{
     error::{InvalidOption, LockError},
-    key::name::{IntoKey, InvalidKey, Key},
     locker::{
         acquire::acquire,
         guard::Guard,
@@ -12,9 +11,14 @@ use crate::{
         locker::Locker,
         synchronized::{check_body, synchronized, unless_held},
     },
-    mode::Mode,
-    options::{Options, setters},
-    part::Part,
+    model::{
+        key::name::{IntoKey, InvalidKey, Key},
+        mode::Mode,
+    },
+    policy::{
+        options::{Options, setters},
+        part::Part,
+    },
 };
 
 /// A lock on one key. Use it to set options for single calls, or to lock a key several times. Made by [`Locker::key`].

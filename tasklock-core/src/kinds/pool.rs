@@ -12,23 +12,27 @@ use crate::{
         erased::{DynLock, gone},
         pool_store::Health,
     },
-    call_context::Priority,
     driver::{driver::Driver, questions::QueryOptions},
     error::{Applied, LockError, missing},
-    holder::LockState,
-    key::name::{IntoKey, InvalidKey, Key, check_name, pool_key},
     locker::{
         acquire::acquire,
         lease::Lease,
         locker::Locker,
         synchronized::{synchronized, unless_held},
     },
-    mode::{Choice, Mode},
-    options::{Options, setters},
-    part::Part,
+    model::{
+        holder::LockState,
+        key::name::{IntoKey, InvalidKey, Key, check_name, pool_key},
+        mode::{Choice, Mode},
+    },
+    policy::{
+        options::{Options, setters},
+        part::Part,
+        retry::{ERROR_PAUSES, TRY_ATTEMPTS},
+        time_limits::QUERY_TIMEOUT,
+    },
     report::reporter::Report,
-    retry::{ERROR_PAUSES, TRY_ATTEMPTS},
-    time_limits::QUERY_TIMEOUT,
+    runtime::call_context::Priority,
 };
 
 /// A change of a pool gets one extra query timeout (`QUERY_TIMEOUT`) for each batch of this many members.

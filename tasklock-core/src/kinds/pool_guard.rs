@@ -3,9 +3,9 @@
 use std::{fmt, ops::Deref};
 
 use crate::{
-    ending::ReleaseOutcome,
     error::LockError,
     locker::{guard::Guard, held::Held},
+    model::ending::ReleaseOutcome,
 };
 
 /// The guard of a pool member. Dropping it releases the member. It derefs to [`Guard`].

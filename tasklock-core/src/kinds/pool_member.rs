@@ -5,10 +5,9 @@ use std::{future::Future, sync::Arc};
 use super::{pool::Pool, pool_guard::PoolGuard};
 use crate::{
     error::LockError,
-    holder::LockState,
     locker::{lease::Lease, locker::Locker, synchronized::synchronized},
-    mode::Choice,
-    options::{Options, setters},
+    model::{holder::LockState, mode::Choice},
+    policy::options::{Options, setters},
 };
 
 /// The lock of a specific member of a pool. Made by [`Pool::member`]. While the member is locked, [`Pool::acquire`]

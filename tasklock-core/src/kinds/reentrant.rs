@@ -4,10 +4,7 @@ use std::{fmt, future::Future, ops::Deref, pin::pin, slice, sync::Arc};
 
 use super::keyed::KeyLock;
 use crate::{
-    ending::ReleaseOutcome,
     error::{InvalidOption, LockError},
-    holder::Owner,
-    key::name::IntoKey,
     locker::{
         acquire::acquire,
         guard::Guard,
@@ -17,9 +14,9 @@ use crate::{
         owners::OwnerShare,
         synchronized::{synchronized, unless_held},
     },
-    options::{Options, Ttl, setters},
+    model::{ending::ReleaseOutcome, holder::Owner, key::name::IntoKey, token::FencingToken},
+    policy::options::{Options, Ttl, setters},
     report::acquisition::AcquisitionResult,
-    token::FencingToken,
 };
 
 /// The longest name of an owner, in bytes.

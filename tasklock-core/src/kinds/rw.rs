@@ -3,9 +3,9 @@
 use super::keyed::KeyLock;
 use crate::{
     error::LockError,
-    key::name::IntoKey,
     locker::{guard::Guard, locker::Locker},
-    options::{Options, setters},
+    model::key::name::IntoKey,
+    policy::options::{Options, setters},
 };
 
 /// A read-write lock on one key, made by [`Locker::rw`](crate::Locker::rw): many readers, or one writer.

@@ -7,8 +7,6 @@ use tokio::{sync::oneshot, time::sleep};
 
 use crate::{
     backend::{AcquireAllReply, Busy, Grant, Intent, Request, StepResult, erased::gone},
-    call_context::Priority,
-    clock::Mono,
     driver::{
         admission::Admitted,
         diagnosis::Symptom,
@@ -23,13 +21,16 @@ use crate::{
         several::{Attempts, Need, Next, Tried},
     },
     error::{BackendError, LockError},
-    key::name::Key,
     locker::{acquire::acquire, current, guards::Guards, lease::Lease, locker::Locker},
-    options::{Options, Wait},
-    part::{Millis, Part},
+    model::key::name::Key,
+    policy::{
+        options::{Options, Wait},
+        part::{Millis, Part},
+        retry::ERROR_PAUSES,
+        time_limits::{CallTimer, has_mostly_queued},
+    },
     report::reporter::Report,
-    retry::ERROR_PAUSES,
-    time_limits::{CallTimer, has_mostly_queued},
+    runtime::{call_context::Priority, clock::Mono},
 };
 
 /// Acquires all of `keys`, which are sorted and without duplicates, or none of them.

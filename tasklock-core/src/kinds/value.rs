@@ -8,18 +8,19 @@ use crate::{
         erased::gone,
         value_store::{When, check_keep, check_value},
     },
-    call_context::Priority,
-    clock::Mono,
     driver::{driver::Driver, questions::QueryOptions},
     error::LockError,
-    key::name::{IntoKey, Key},
     locker::{
         current::{current, is_under_lock},
         locker::Locker,
     },
-    options::{Options, Ttl},
-    part::Part,
-    time_limits::{CallTimer, TimeLimit},
+    model::key::name::{IntoKey, Key},
+    policy::{
+        options::{Options, Ttl},
+        part::Part,
+        time_limits::{CallTimer, TimeLimit},
+    },
+    runtime::{call_context::Priority, clock::Mono},
 };
 
 /// A short text that the store keeps for one key. Made by [`Locker::value`](crate::Locker::value). Every process can

@@ -9,11 +9,13 @@ use crate::{
     backend::erased::gone,
     driver::driver::Driver,
     error::{LockError, missing},
-    holder::{Holder, LockState},
-    key::name::{IntoKey, Key},
-    lease_id::LeaseId,
+    model::{
+        holder::{Holder, LockState},
+        key::name::{IntoKey, Key},
+        lease_id::LeaseId,
+        token::FencingToken,
+    },
     report::reporter::Report,
-    token::FencingToken,
 };
 
 /// The number of keys that are inspected at a time.

@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use super::lease::Lease;
-use crate::clock::Mono;
+use crate::runtime::clock::Mono;
 
 /// A time before which none of some leases reaches its deadline.
 ///

@@ -10,8 +10,8 @@ use std::{
 use super::{guard::Guard, guards::Guards, lease::Lease, owners::OwnerShare};
 use crate::{
     driver::{driver::Driver, releasing::Releasing},
-    ending::ReleaseOutcome,
     error::LockError,
+    model::ending::ReleaseOutcome,
 };
 
 /// A boxed future. It is `Sync`, so that the future of a user's function is `Sync` if its body is.

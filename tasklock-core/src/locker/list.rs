@@ -6,8 +6,10 @@ use super::locker::Locker;
 use crate::{
     backend::erased::gone,
     error::{LockError, missing},
-    holder::LockState,
-    key::name::{IntoKey as _, Key},
+    model::{
+        holder::LockState,
+        key::name::{IntoKey as _, Key},
+    },
 };
 
 /// The held locks of a store, page by page. Made by [`Locker::list`].

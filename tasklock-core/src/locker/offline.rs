@@ -13,9 +13,9 @@ use crate::{
         offline::{Expected, Offline},
     },
     error::{BackendError, LockError},
-    escape::Escaped,
-    pauses::Pauses,
-    warning::{SETUP, warn},
+    policy::pauses::Pauses,
+    report::warning::{SETUP, warn},
+    runtime::escape::Escaped,
 };
 
 /// Makes one attempt to connect.

@@ -9,7 +9,7 @@ use std::{
 use tokio::sync::watch;
 
 use super::guard::Guard;
-use crate::{key::name::Key, mutex::lock};
+use crate::{model::key::name::Key, runtime::mutex::lock};
 
 /// What each owner holds. An entry exists while an [`OwnerShare`] uses it.
 #[derive(Debug, Default)]

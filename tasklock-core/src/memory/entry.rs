@@ -8,12 +8,14 @@ use super::{
 };
 use crate::{
     backend::{Grant, Request},
-    clock::Mono,
-    holder::Owner,
-    lease_id::LeaseId,
-    mode::{Choice, Mode},
-    options::Ttl,
-    token::FencingToken,
+    model::{
+        holder::Owner,
+        lease_id::LeaseId,
+        mode::{Choice, Mode},
+        token::FencingToken,
+    },
+    policy::options::Ttl,
+    runtime::clock::Mono,
 };
 
 /// How long a provisional grant lasts.

@@ -7,10 +7,12 @@ use std::{
 
 use crate::{
     backend::{Grant, Validity},
-    clock::Mono,
-    holder::{Holder, Owner},
-    lease_id::LeaseId,
-    token::FencingToken,
+    model::{
+        holder::{Holder, Owner},
+        lease_id::LeaseId,
+        token::FencingToken,
+    },
+    runtime::clock::Mono,
 };
 
 /// The leases of one key. Nearly every key has a single holder, which is stored inline to avoid an allocation.

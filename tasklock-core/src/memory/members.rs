@@ -6,7 +6,11 @@ use std::{
     time::Duration,
 };
 
-use crate::{backend::PoolChange, clock::Mono, lease_id::LeaseId, mode::Choice};
+use crate::{
+    backend::PoolChange,
+    model::{lease_id::LeaseId, mode::Choice},
+    runtime::clock::Mono,
+};
 
 /// How long the store remembers which member it last granted to a name, for `Choice::Last`.
 const LAST_MEMBER_TTL: Duration = Duration::from_secs(24 * 3600);

@@ -68,15 +68,19 @@ use crate::{
         ValueStore, WaitReply, Withdrawn,
         capabilities::{Fencing, Reach},
     },
-    clock::{Clock, Mono, wall_micros},
-    holder::LockState,
-    key::name::Key,
-    lease_id::LeaseId,
-    mode::Mode,
-    mutex::lock,
-    options::Ttl,
-    stripes::{Stripes, shrink_if_sparse},
-    token::FencingToken,
+    model::{
+        holder::LockState,
+        key::name::Key,
+        lease_id::LeaseId,
+        mode::Mode,
+        stripes::{Stripes, shrink_if_sparse},
+        token::FencingToken,
+    },
+    policy::options::Ttl,
+    runtime::{
+        clock::{Clock, Mono, wall_micros},
+        mutex::lock,
+    },
 };
 
 /// Locks between the tasks of one process, without a server. Clones share one store.

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use super::{KeyEntry, LockTable, MemoryLock, entry::LockEntry};
 use crate::{
     backend::{BoxFuture, Page, PoolChange, PoolStore, StepResult, pool_store::Health},
-    holder::LockState,
-    key::name::Key,
-    stripes::shrink_if_sparse,
+    model::{holder::LockState, key::name::Key, stripes::shrink_if_sparse},
 };
 
 impl PoolStore for MemoryLock {

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use crate::{backend::ValueChange, clock::Mono, key::name::Key, options::Ttl};
+use crate::{backend::ValueChange, model::key::name::Key, policy::options::Ttl, runtime::clock::Mono};
 
 /// Values by key, each with its expiry time. Expired values are removed when the table has doubled since the last
 /// sweep.

@@ -2,26 +2,30 @@
 
 use crate::{
     error::LockError,
-    key::name::Key,
     locker::{builder::LockerBuilder, locker::Locker},
+    model::key::name::Key,
 };
 
 pub use crate::{
     backend::offline::{Expected, Offline},
-    call_context::{CallContext, Priority, reply_within, when_overdue},
-    clock::{ceil_micros, ceil_millis, rounded},
     error::HIDDEN_ADDRESS,
-    escape::Escaped,
     locker::builder::{apart_from_single_worker, start_offline},
-    mutex::lock,
-    options::{DEFAULT_QUARANTINE, LONGEST_QUARANTINE, LONGEST_WAIT},
-    pauses::Pauses,
-    warning::{SETUP, warn},
-    workers::let_others_run,
+    policy::{
+        options::{DEFAULT_QUARANTINE, LONGEST_QUARANTINE, LONGEST_WAIT},
+        pauses::Pauses,
+    },
+    report::warning::{SETUP, warn},
+    runtime::{
+        call_context::{CallContext, Priority, reply_within, when_overdue},
+        clock::{ceil_micros, ceil_millis, rounded},
+        escape::Escaped,
+        mutex::lock,
+        workers::let_others_run,
+    },
 };
 
 #[cfg(feature = "testing")]
-pub use crate::lease_id::seed_this_thread;
+pub use crate::model::lease_id::seed_this_thread;
 
 /// The internals of jobs, leader election and shards that the CLI uses.
 pub mod jobs {
@@ -50,7 +54,7 @@ pub fn stored_key(text: &str) -> Key {
 
 /// Returns a clone of `locker` whose holders have another name.
 #[must_use]
-pub fn with_owner(locker: &Locker, owner: crate::holder::Owner) -> Locker {
+pub fn with_owner(locker: &Locker, owner: crate::model::holder::Owner) -> Locker {
     locker.with_owner(owner)
 }
 
@@ -72,8 +76,8 @@ pub async fn park_with_patience(
 pub async fn break_if_token(
     locker: &Locker,
     key: &str,
-    seen: &crate::holder::LockState,
-    token: crate::token::FencingToken,
+    seen: &crate::model::holder::LockState,
+    token: crate::model::token::FencingToken,
 ) -> Result<bool, LockError> {
     locker.break_if_token(key, seen, token).await
 }
@@ -82,7 +86,7 @@ pub async fn break_if_token(
 #[must_use]
 pub fn why_not_kept(lease: &crate::locker::lease::Lease) -> String {
     match (lease.check(), lease.0.renewal_error()) {
-        (Err(LockError::Lost { key, reason, .. }), _) => crate::ending::explain(reason, key.loss()),
+        (Err(LockError::Lost { key, reason, .. }), _) => crate::model::ending::explain(reason, key.loss()),
         (_, Some(error)) => format!("the last renewal failed: {error}"),
         _ => "no renewal completed in time, because the store is slow or this process was paused".to_owned(),
     }

@@ -7,15 +7,15 @@ use tokio::sync::SetOnce;
 use crate::{
     blocking,
     error::LockError,
-    key::{
+    locker::{locker::Locker, scope::default_locker, synchronized::check_body},
+    locks::{AllKeys, KeyLock, ReentrantKey},
+    model::key::{
         encode::LockKey,
         name::{InvalidKey, Key},
     },
-    locker::{locker::Locker, scope::default_locker, synchronized::check_body},
-    locks::{AllKeys, KeyLock, ReentrantKey},
 };
 
-pub use crate::{key::encode::KeyBuilder, locker::current::lend};
+pub use crate::{locker::current::lend, model::key::encode::KeyBuilder};
 
 /// Returns the default locker, for functions without the option `lock`.
 pub fn locker() -> Result<Locker, LockError> {

@@ -13,8 +13,8 @@ use crate::{
     backend::value_store::When,
     error::LockError,
     locker::{guard::Guard, locker::Locker},
-    mutex::lock,
-    options::DEFAULT_TTL,
+    policy::options::DEFAULT_TTL,
+    runtime::mutex::lock,
 };
 
 /// How long the store keeps the value that `Contest::Value` writes.

@@ -7,7 +7,11 @@
 use std::collections::HashMap;
 
 use super::report::ViolationKind;
-use crate::{backend::capabilities::Fencing, locker::lease::Lease, mode::Mode, token::FencingToken};
+use crate::{
+    backend::capabilities::Fencing,
+    locker::lease::Lease,
+    model::{mode::Mode, token::FencingToken},
+};
 
 pub(super) struct Referee {
     fencing: Fencing,

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use super::{contest::Contest, latency::Latency};
-use crate::{ending::LossReason, error::LockError};
+use crate::{error::LockError, model::ending::LossReason};
 
 /// What a [`Race`](super::Race) has seen so far.
 #[derive(Clone, Debug)]

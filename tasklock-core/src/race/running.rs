@@ -25,10 +25,12 @@ use super::{
     seat::Seat,
 };
 use crate::{
-    clock::{Clock, wall_micros},
     error::{InvalidOption, LockError},
     locker::{guard::Guard, locker::Locker},
-    mutex::lock,
+    runtime::{
+        clock::{Clock, wall_micros},
+        mutex::lock,
+    },
 };
 
 /// How long a client holds each lock, so that a second holder would overlap with it.

@@ -14,7 +14,7 @@ use super::{
     report::{Loss, Outage, Report, Score, Stall, Violation, ViolationKind},
     seat::Seat,
 };
-use crate::{backend::capabilities::Fencing, ending::LossReason, error::LockError, locker::lease::Lease};
+use crate::{backend::capabilities::Fencing, error::LockError, locker::lease::Lease, model::ending::LossReason};
 
 /// The maximum length of a report's lists of violations and losses.
 const MAX_LISTED: usize = 100;

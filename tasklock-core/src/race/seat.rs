@@ -3,7 +3,7 @@
 use std::{collections::HashMap, time::Duration};
 
 use super::contest::Contest;
-use crate::{key::name::IntoKey as _, locker::locker::Locker};
+use crate::{locker::locker::Locker, model::key::name::IntoKey as _};
 
 /// The minimum number of keys (*lanes*) in `Held` and `Fresh`: in total, and on each server of a sharded store.
 const LANES: usize = 16;

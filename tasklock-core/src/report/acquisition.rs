@@ -10,10 +10,9 @@ use tracing::Span;
 
 use super::{observer::Observed, outcome::AcquireOutcome, reporter::Reporter, spans};
 use crate::{
-    clock::{Clock, Mono},
     error::LockError,
-    key::name::Key,
-    token::FencingToken,
+    model::{key::name::Key, token::FencingToken},
+    runtime::clock::{Clock, Mono},
 };
 
 /// Reports the start and the end of an acquisition. Empty without spans, observers or metrics, so that an uncontended

@@ -12,7 +12,10 @@ use super::{
     outcome::AcquireOutcome,
     shown::Shown,
 };
-use crate::{ending::LossReason, key::name::Key, no_wait::NoWait};
+use crate::{
+    model::{ending::LossReason, key::name::Key},
+    runtime::no_wait::NoWait,
+};
 
 /// The user's settings for logs, observers and metrics.
 #[derive(Default)]

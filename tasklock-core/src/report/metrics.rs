@@ -18,7 +18,7 @@ use super::{
     outcome::JobOutcome,
     shown::Shown,
 };
-use crate::{
+use crate::model::{
     ending::{LossReason, ReleaseOutcome},
     key::name::Key,
 };

@@ -10,3 +10,4 @@ pub(crate) mod outcome;
 pub(crate) mod reporter;
 mod shown;
 pub(crate) mod spans;
+pub(crate) mod warning;

@@ -7,11 +7,13 @@ use std::{
 
 use super::outcome::{AcquireOutcome, JobOutcome};
 use crate::{
-    ending::{LossReason, ReleaseOutcome},
     error::BackendError,
-    holder::Blocked,
-    key::name::Key,
-    token::FencingToken,
+    model::{
+        ending::{LossReason, ReleaseOutcome},
+        holder::Blocked,
+        key::name::Key,
+        token::FencingToken,
+    },
 };
 
 /// Receives every event of a locker's locks, for example to count waits. Set it with

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{clock::Mono, mutex::lock};
+use crate::runtime::{clock::Mono, mutex::lock};
 
 /// An outage ends when no call has failed for this long. A store that fails intermittently thus has one outage, not
 /// hundreds.

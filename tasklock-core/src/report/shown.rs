@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::key::name::Key;
+use crate::model::key::name::Key;
 
 /// Displays a key. With the option `redact_keys`, displays a hash that identifies the key within this process.
 #[derive(Clone, Copy, Debug)]

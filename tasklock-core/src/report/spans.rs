@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use tracing::{Level, Span, field::Empty, level_filters::LevelFilter};
 
 use super::{outcome::AcquireOutcome, reporter::Reporter, shown::Shown};
-use crate::{key::name::Key, token::FencingToken};
+use crate::model::{key::name::Key, token::FencingToken};
 
 /// A span lists at most this many keys, and only counts the rest.
 const MAX_SPAN_KEYS: usize = 8;

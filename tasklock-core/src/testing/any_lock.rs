@@ -8,9 +8,8 @@ use crate::{
         WaitReply, erased,
     },
     error::BackendError,
-    holder::LockState,
-    key::name::Key,
     locker::builder::LockerBuilder,
+    model::{holder::LockState, key::name::Key},
 };
 
 /// A backend of any type. A test that uses it is compiled once for all stores.

@@ -16,13 +16,10 @@ use crate::{
         PoolChange, PoolStore, ReleaseReply, RenewReply, Request, StepResult, Transfer, TransferReply, ValueChange,
         ValueStore, WaitReply, pool_store::Health,
     },
-    ending::LossReason,
     error::BackendError,
-    holder::LockState,
-    key::name::Key,
-    lease_id::LeaseId,
-    mutex,
-    options::Ttl,
+    model::{ending::LossReason, holder::LockState, key::name::Key, lease_id::LeaseId},
+    policy::options::Ttl,
+    runtime::mutex,
 };
 
 /// How one call fails.
@@ -459,7 +456,7 @@ impl<B: AsyncLock> Transfer for Faulty<B> {
         )
     }
 
-    fn stored_holder<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, StepResult<Option<crate::holder::Holder>>> {
+    fn stored_holder<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, StepResult<Option<crate::model::holder::Holder>>> {
         Box::pin(
             async move { self.inner.extensions().transfer.ok_or_else(missing_extension)?.stored_holder(key).await },
         )

@@ -33,9 +33,11 @@ pub use self::{
     stopwatch::Stopwatch,
 };
 use crate::{
-    ending::LossReason,
-    key::name::{IntoKey, pool_key},
     locker::locker::Locker,
+    model::{
+        ending::LossReason,
+        key::name::{IntoKey, pool_key},
+    },
 };
 
 /// Ends all leases that `locker` has on `key`, as if the store had lost them. Returns how many there were.

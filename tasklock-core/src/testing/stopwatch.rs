@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{
+use crate::runtime::{
     clock::{Clock, Mono, boot_time, wall_micros},
     mutex::lock,
 };

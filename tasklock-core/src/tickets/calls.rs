@@ -10,16 +10,19 @@ use crate::{
         Claim, Intent, Request, StepResult, TransferReply,
         erased::{DynLock, gone},
     },
-    call_context::Priority,
-    clock::Mono,
     driver::{driver::Driver, questions::QueryOptions},
     error::{BackendError, LockError, missing},
-    holder::{Holder, LockState, Owner},
-    key::name::Key,
-    lease_id::LeaseId,
-    options::Ttl,
-    retry::{ERROR_PAUSES, RetryPolicy},
-    time_limits::QUERY_TIMEOUT,
+    model::{
+        holder::{Holder, LockState, Owner},
+        key::name::Key,
+        lease_id::LeaseId,
+    },
+    policy::{
+        options::Ttl,
+        retry::{ERROR_PAUSES, RetryPolicy},
+        time_limits::QUERY_TIMEOUT,
+    },
+    runtime::{call_context::Priority, clock::Mono},
 };
 
 /// The pauses after a lost race. Without them, concurrent renewals of a ticket would collide again. Long pauses would

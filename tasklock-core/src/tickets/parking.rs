@@ -10,13 +10,12 @@ use super::{
 };
 use crate::{
     backend::{Claim, Request, TransferReply},
-    clock::Mono,
     driver::{in_transit::TransitMark, shutdown::InBackground},
     error::{InvalidOption, LockError},
-    holder::Owner,
     locker::{guard::Guard, lease::Lease},
+    model::holder::Owner,
     report::reporter::Report,
-    workers::share_woken_task,
+    runtime::{clock::Mono, workers::share_woken_task},
 };
 
 const LONGEST_MESSAGE: usize = 200;

@@ -4,8 +4,8 @@ use std::{fmt, str::FromStr, time::Duration};
 
 use crate::{
     error::{BackendError, InvalidTicket, LockError},
-    holder::{NEVER, Owner, PARKED, RESUMED},
-    options::Ttl,
+    model::holder::{NEVER, Owner, PARKED, RESUMED},
+    policy::options::Ttl,
 };
 
 /// A handle to a lock that outlives its process. Any process with the key and the ticket can renew, resume or release

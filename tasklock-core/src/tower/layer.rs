@@ -15,9 +15,9 @@ use super::{
 };
 use crate::{
     error::LockError,
-    key::name::IntoKey,
     locker::locker::Locker,
-    options::{Options, setters},
+    model::key::name::IntoKey,
+    policy::options::{Options, setters},
 };
 
 /// A tower layer that runs each request under the lock of its key.

@@ -20,10 +20,10 @@ use super::{
     streaming,
 };
 use crate::{
-    cutting::Cuttable,
     kinds::keyed::KeyLock,
     locker::{lease::Lease, locker::Locker},
-    options::Options,
+    policy::options::Options,
+    runtime::cutting::Cuttable,
 };
 
 /// The result of selecting a lock from the head of a request.

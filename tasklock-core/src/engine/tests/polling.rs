@@ -80,7 +80,7 @@ fn a_short_wait_for_a_held_lock_times_out_while_an_attempt_is_under_way() {
 #[test]
 fn a_long_pause_between_polls_is_not_shortened() {
     let mut process = process();
-    let waiter = process.waiter_with(1, |options| options.retry = crate::retry::RetryPolicy::fixed(S(600)));
+    let waiter = process.waiter_with(1, |options| options.retry = crate::policy::retry::RetryPolicy::fixed(S(600)));
     let attempt = call(&process.step(Input::Acquire(waiter)));
     process.answer(&attempt, busy(7));
     assert_eq!(process.state.wake_at().since(process.now).as_secs(), 600);

@@ -8,7 +8,7 @@ use super::{Obstacle, Rules, Run, may_resume};
 use crate::{
     error::{BackendError, InvalidOption},
     jobs::{status::Status, warning::Warning},
-    mutex::lock,
+    runtime::mutex::lock,
 };
 
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);

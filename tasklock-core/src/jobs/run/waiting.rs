@@ -21,8 +21,7 @@ use crate::{
     },
     kinds::keyed::KeyLock,
     locker::current::is_under_lock,
-    options::Wait,
-    part::Part,
+    policy::{options::Wait, part::Part},
 };
 
 /// How often a waiting call checks whether its tick is done. Calls for later ticks may be ahead of it in the wait

@@ -16,8 +16,10 @@ use std::{fmt, sync::Arc, time::Duration};
 use super::settings::MAX_SHARD_COUNT;
 use crate::{
     backend::Expiry,
-    holder::{Holder, LockState, Owner},
-    token::FencingToken,
+    model::{
+        holder::{Holder, LockState, Owner},
+        token::FencingToken,
+    },
 };
 
 pub(super) const ENTRIES: &str = "workers";

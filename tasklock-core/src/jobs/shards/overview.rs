@@ -9,8 +9,8 @@ use super::{
 };
 use crate::{
     error::LockError,
-    holder::{Holder, LockState},
     kinds::keyed::KeyLock,
+    model::holder::{Holder, LockState},
 };
 
 /// The shards and instances of one key.

@@ -27,11 +27,10 @@ use super::{
     shard::Shard,
 };
 use crate::{
-    clock::rounded,
     jobs::term::{BETWEEN_TERMS, InstantEnds, Term},
     locker::{guard::Guard, lease::Lease, running, scope},
-    mutex::lock,
     report::observer::Observed,
+    runtime::{clock::rounded, mutex::lock},
 };
 
 /// The result of a shard's work, with the error as text.

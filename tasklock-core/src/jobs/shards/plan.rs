@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 
 use tokio::time::Instant;
 
-use crate::token::FencingToken;
+use crate::model::token::FencingToken;
 
 /// An instance gives up `count / BATCHES` shards at a time, but at least `SMALLEST_BATCH`.
 const BATCHES: usize = 16;

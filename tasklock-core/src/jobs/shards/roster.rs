@@ -17,12 +17,16 @@ use super::{
 use crate::{
     backend::Expiry,
     error::{InvalidOption, LockError},
-    holder::{LockState, Owner},
     kinds::keyed::KeyLock,
     locker::guard::Guard,
-    options::{Options, Renew, TTL},
-    time_limits::QUERY_TIMEOUT,
-    token::FencingToken,
+    model::{
+        holder::{LockState, Owner},
+        token::FencingToken,
+    },
+    policy::{
+        options::{Options, Renew, TTL},
+        time_limits::QUERY_TIMEOUT,
+    },
 };
 
 pub(super) struct Roster<'a> {

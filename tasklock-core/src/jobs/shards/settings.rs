@@ -7,11 +7,10 @@ use tokio::sync::watch;
 use super::shard::Shard;
 use crate::{
     error::{InvalidOption, LockError, missing},
-    holder::LockState,
     jobs::events::log,
-    key::name::Key,
     kinds::keyed::KeyLock,
-    options::DEFAULT_TTL,
+    model::{holder::LockState, key::name::Key},
+    policy::options::DEFAULT_TTL,
     report::observer::Observed,
 };
 

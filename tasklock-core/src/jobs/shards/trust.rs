@@ -17,7 +17,7 @@ use super::{
     plan::{Peer, Standing},
     settings::Settings,
 };
-use crate::token::FencingToken;
+use crate::model::token::FencingToken;
 
 /// An instance that lives for this many ttls is worth its share, even if it crashes then.
 const LONG_LIFE: u32 = 10;

@@ -24,8 +24,8 @@ use crate::{
         value_store::{MAX_VALUE_BYTES, When},
     },
     error::{BackendError, LockError},
-    key::name::{Key, Prefix},
     locker::locker::Locker,
+    model::key::name::{Key, Prefix},
 };
 
 const PART_BITS: u32 = 5;
@@ -130,7 +130,7 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
-    use crate::{MemoryLock, key::name::IntoKey as _};
+    use crate::{MemoryLock, model::key::name::IntoKey as _};
 
     const KEEP: Duration = Duration::from_secs(25);
 

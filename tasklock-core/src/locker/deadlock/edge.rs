@@ -1,6 +1,6 @@
 //! [`Edge`]: the holder of one lock waits for another lock.
 
-use crate::{holder::Blocked, lease_id::LeaseId};
+use crate::model::{holder::Blocked, lease_id::LeaseId};
 
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct Edge {

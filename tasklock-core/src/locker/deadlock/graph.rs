@@ -21,7 +21,10 @@ use super::{
     values,
     waits::{self, BodyWait},
 };
-use crate::{key::name::Key, lease_id::LeaseId, locker::locker::Locker};
+use crate::{
+    locker::locker::Locker,
+    model::{key::name::Key, lease_id::LeaseId},
+};
 
 /// The most edges in one graph. This bounds the memory, the time and the calls of a search.
 pub(super) const MAX_EDGES: usize = 100_000;

@@ -16,7 +16,7 @@ use std::{
 use tokio::time::Instant;
 
 use super::{suspicion::Suspicion, values, waits::BodyWait};
-use crate::lease_id::LeaseId;
+use crate::model::lease_id::LeaseId;
 
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const SHORTEST_PAUSE: Duration = Duration::from_millis(500);

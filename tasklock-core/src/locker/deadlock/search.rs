@@ -30,7 +30,11 @@ use super::{
     values,
     waits::{self, BodyWait},
 };
-use crate::{error::LockError, key::name::Key, lease_id::LeaseId, locker::locker::Locker};
+use crate::{
+    error::LockError,
+    locker::locker::Locker,
+    model::{key::name::Key, lease_id::LeaseId},
+};
 
 /// The most calls that a search has in flight.
 const CONCURRENT_CALLS: usize = 16;

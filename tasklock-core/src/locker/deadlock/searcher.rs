@@ -25,7 +25,12 @@ use super::{
     search::{CallOutcomes, Search, Written},
     waits::{BodyWait, Entered},
 };
-use crate::{key::name::Key, lease_id::LeaseId, locker::locker::Locker, mutex::lock, report::reporter::Report};
+use crate::{
+    locker::locker::Locker,
+    model::{key::name::Key, lease_id::LeaseId},
+    report::reporter::Report,
+    runtime::mutex::lock,
+};
 
 /// After this many searches in a row with a failed call, the log warns.
 const FAILED_SEARCHES: u32 = 3;

@@ -10,7 +10,7 @@
 //! a wait sends each write only after the reply to the previous write.
 
 use super::edge::Edge;
-use crate::lease_id::LeaseId;
+use crate::model::lease_id::LeaseId;
 
 /// How far each counter has to rise.
 const RISE: u64 = 2;

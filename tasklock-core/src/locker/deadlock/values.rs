@@ -23,11 +23,13 @@ use crate::{
     },
     driver::questions::QueryOptions,
     error::LockError,
-    escape::Escaped,
-    holder::Blocked,
-    key::name::{IntoKey as _, Key, Prefix},
-    lease_id::LeaseId,
     locker::locker::Locker,
+    model::{
+        holder::Blocked,
+        key::name::{IntoKey as _, Key, Prefix},
+        lease_id::LeaseId,
+    },
+    runtime::escape::Escaped,
 };
 
 /// The characters of a holder's name that a value keeps.

@@ -12,17 +12,17 @@ use tokio::sync::watch;
 
 use super::edge::{Edge, Limit, LimitKind};
 use crate::{
-    clock::{Mono, wall_micros},
     driver::waiting::Wanted,
-    holder::Blocked,
-    key::name::Key,
-    lease_id::LeaseId,
     locker::{
         current::{Bodies, BodyId, Keeper},
         locker::Locker,
     },
-    mutex::lock,
-    options::OnDeadlock,
+    model::{holder::Blocked, key::name::Key, lease_id::LeaseId},
+    policy::options::OnDeadlock,
+    runtime::{
+        clock::{Mono, wall_micros},
+        mutex::lock,
+    },
 };
 
 /// One table for all lockers, because a body may wait for a lock of another locker.

@@ -19,11 +19,11 @@ use super::{
     waits::{BodyWait, Resolution},
 };
 use crate::{
-    clock::Mono,
     driver::waiting::Wanted,
     error::LockError,
     locker::{current::Bodies, locker::Locker},
-    mode::Mode,
+    model::mode::Mode,
+    runtime::clock::Mono,
 };
 
 /// The wait before the first search.

@@ -8,12 +8,12 @@ use std::{
 use super::{Suite, locker};
 use crate::{
     backend::{AsyncLock, value_store::When},
-    clock::Clock,
-    ending::LossReason,
     error::LockError,
     locker::admin::Availability,
     locks::LockValue,
-    options::{Renew, Ttl},
+    model::ending::LossReason,
+    policy::options::{Renew, Ttl},
+    runtime::clock::Clock,
     testing::{Stopwatch, until_quiet},
 };
 

@@ -8,13 +8,10 @@ use crate::{
         AcquireReply, AsyncLock, Claim, Expiry, Grant, Intent, ReleaseReply, RenewReply, Validity,
         capabilities::Fencing,
     },
-    clock::Clock,
-    key::name::Key,
-    lease_id::LeaseId,
-    mode::Mode,
-    options::{Renew, Ttl},
+    model::{key::name::Key, lease_id::LeaseId, mode::Mode, token::FencingToken},
+    policy::options::{Renew, Ttl},
+    runtime::clock::Clock,
     testing::{Stopwatch, until_quiet},
-    token::FencingToken,
 };
 
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
@@ -245,9 +242,9 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         assert!(there.break_lock(&name).await.expect("an answer"), "there was a holder");
         let next = there.acquire(&name).await.expect("a broken key");
         let lost = first.lost().await;
-        assert_eq!(lost, crate::ending::LossReason::Revoked, "the holder was told another reason");
+        assert_eq!(lost, crate::model::ending::LossReason::Revoked, "the holder was told another reason");
         assert!(fenced_after(&next, &first), "tokens went back over a break");
-        assert_eq!(first.release().await.expect("an answer"), crate::ending::ReleaseOutcome::AlreadyLost);
+        assert_eq!(first.release().await.expect("an answer"), crate::model::ending::ReleaseOutcome::AlreadyLost);
         assert!(next.is_held(), "the broken holder's release took the next one's lock");
         next.release().await.expect("a release");
         assert!(!there.break_lock(&name).await.expect("an answer"), "nobody held it");

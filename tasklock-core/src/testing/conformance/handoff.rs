@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use super::{Suite, busy, granted, locker, request};
 use crate::{
     backend::{AsyncLock, Claim, Intent, RenewReply},
-    token::FencingToken,
+    model::token::FencingToken,
 };
 
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {

@@ -5,9 +5,9 @@ use std::num::NonZeroU32;
 use super::{ROUNDING_TOLERANCE, Suite, TTL, busy, granted, request};
 use crate::{
     backend::{AcquireAllReply, AcquireReply, AsyncLock, Claim, Intent, PoolChange, ReleaseReply, RenewReply, Request},
-    clock::Clock,
-    mode::Mode,
-    options::Ttl,
+    model::mode::Mode,
+    policy::options::Ttl,
+    runtime::clock::Clock,
 };
 
 /// Two grants of one lease ID. The first one has ended.

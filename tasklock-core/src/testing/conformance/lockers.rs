@@ -14,13 +14,11 @@ use tokio::task::JoinSet;
 use super::{SHORT_TTL, Suite, locker};
 use crate::{
     backend::{AsyncLock, capabilities::Fencing},
-    clock::Clock,
-    ending::ReleaseOutcome,
     locker::locker::Locker,
-    mutex,
+    model::{ending::ReleaseOutcome, token::Fence},
     report::observer::{Observed, Observer},
+    runtime::{clock::Clock, mutex},
     testing::{poll_times, until_quiet},
-    token::Fence,
 };
 
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {

@@ -31,14 +31,11 @@ use futures_util::{StreamExt as _, stream};
 use self::transient::TransientErrors;
 use crate::{
     backend::{AcquireReply, AsyncLock, Claim, Intent, ReleaseReply, Request, WaitReply},
-    clock::Clock,
-    holder::Owner,
-    key::name::Key,
-    lease_id::LeaseId,
     locker::locker::Locker,
-    options::Ttl,
+    model::{holder::Owner, key::name::Key, lease_id::LeaseId, token::FencingToken},
+    policy::options::Ttl,
+    runtime::clock::Clock,
     testing::until_quiet,
-    token::FencingToken,
 };
 
 /// The test cases for one backend. They use several clients of one store.

@@ -14,11 +14,9 @@ use tokio::task::JoinSet;
 use super::{Suite, UNRENEWED_TTL, busy, granted, locker};
 use crate::{
     backend::{AcquireReply, AsyncLock, Claim, Expiry, Intent, ReleaseReply, RenewReply, Request},
-    key::name::Key,
-    mode::Mode,
-    options::Renew,
+    model::{key::name::Key, mode::Mode, token::FencingToken},
+    policy::options::Renew,
     testing::{Stopwatch, poll_times, until_quiet},
-    token::FencingToken,
 };
 
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {

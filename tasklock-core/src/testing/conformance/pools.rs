@@ -15,15 +15,12 @@ use crate::{
         AcquireReply, AsyncLock, Claim, Grant, Intent, PoolChange, PoolStore, ReleaseReply, RenewReply, Request,
         StepResult, capabilities::Fencing,
     },
-    holder::Owner,
-    key::name::Key,
     locker::locker::Locker,
     locks::Pool,
-    mode::Mode,
-    mutex,
-    options::{Renew, Ttl},
+    model::{holder::Owner, key::name::Key, mode::Mode, token::FencingToken},
+    policy::options::{Renew, Ttl},
+    runtime::mutex,
     testing::{Stopwatch, poll_times, until_quiet},
-    token::FencingToken,
 };
 
 /// More members than a backend changes in one call or returns on one page.
@@ -210,7 +207,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
             let state = pool_store.inspect(&key, &names(["a", "b", "c"])).await.expect("an answer");
             assert!(state[0].as_ref().is_some_and(|a| !a.is_free()), "put in again, and not held: {state:?}");
             assert!(
-                state[1].as_ref().is_some_and(crate::holder::LockState::is_free) && state[2].is_none(),
+                state[1].as_ref().is_some_and(crate::model::holder::LockState::is_free) && state[2].is_none(),
                 "{state:?}"
             );
             assert_eq!(granted(store.try_acquire(&other).await, "b is free").member.as_deref(), Some("b"));

@@ -7,15 +7,12 @@ use futures_util::future::join_all;
 use super::{ROUNDING_TOLERANCE, Suite, TTL, busy, granted, locker, request};
 use crate::{
     backend::{AsyncLock, Claim, Intent, ReleaseReply, RenewReply, Request, TransferReply},
-    clock::Clock,
-    ending::ReleaseOutcome,
     error::LockError,
-    holder::Owner,
-    mode::Mode,
-    options::Ttl,
+    model::{ending::ReleaseOutcome, holder::Owner, mode::Mode, token::FencingToken},
+    policy::options::Ttl,
+    runtime::clock::Clock,
     testing::Stopwatch,
     tickets::ticket::Ticket,
-    token::FencingToken,
 };
 
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {

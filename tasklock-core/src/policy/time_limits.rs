@@ -45,16 +45,15 @@
 //!
 //! A backend limits each request, too, such as by `timeout` in its address. That limit usually ends the call first, so
 //! that the next call replaces a dead connection. If the store is known to be slow, the core is *patient*, and a
-//! backend that uses `reply_within` keeps waiting instead. [`CallContext`](crate::call_context::CallContext) only carries
+//! backend that uses `reply_within` keeps waiting instead. [`CallContext`](crate::runtime::call_context::CallContext) only carries
 //! that decision to the backend.
 
 use std::time::Duration;
 
 use crate::{
-    call_context::Priority,
-    clock::Mono,
     error::BackendError,
-    options::{DEFAULT_TTL, Ttl},
+    policy::options::{DEFAULT_TTL, Ttl},
+    runtime::{call_context::Priority, clock::Mono},
 };
 
 const SHORTEST_ATTEMPT: Duration = Duration::from_secs(5);

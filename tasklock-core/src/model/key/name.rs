@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use crate::ending::LossCause;
+use crate::model::ending::LossCause;
 
 const MAX_NAME: usize = 512;
 const MAX_PREFIX: usize = 64;

@@ -2,7 +2,7 @@
 
 use std::{num::NonZeroU32, time::Duration};
 
-use crate::options::Options;
+use crate::policy::options::Options;
 
 /// The role of one acquisition within a call of `any`, `all` or a job.
 ///

@@ -130,8 +130,8 @@ impl RetryPolicy {
         let grown = (self.first.as_secs_f64() * growth).min(self.cap.as_secs_f64());
         // A seeded test computes its own jitter, because the crate `backoff` cannot be seeded.
         #[cfg(feature = "testing")]
-        if crate::replay::start().is_some() {
-            let variation = crate::lease_id::LeaseId::counted().jitter() as f64 / 512.0 - 1.0;
+        if crate::runtime::replay::start().is_some() {
+            let variation = crate::model::lease_id::LeaseId::counted().jitter() as f64 / 512.0 - 1.0;
             return Duration::from_secs_f64(grown * (1.0 + self.jitter * variation));
         }
         self.backoff_from(Duration::from_secs_f64(grown)).next_backoff().unwrap_or(self.cap)

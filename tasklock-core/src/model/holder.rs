@@ -6,7 +6,10 @@ use std::{
     time::Duration,
 };
 
-use crate::{escape::Escaped, key::name::Key, lease_id::LeaseId, token::FencingToken};
+use crate::{
+    model::{key::name::Key, lease_id::LeaseId, token::FencingToken},
+    runtime::escape::Escaped,
+};
 
 /// The name of a holder, for errors and logs. By default it is `application@host:pid`.
 ///

@@ -125,7 +125,7 @@ impl Clock {
                 let now = tokio::time::Instant::now().into_std() + HEAD_START;
                 let origin = *ORIGIN;
                 #[cfg(feature = "testing")]
-                let origin = crate::replay::start().unwrap_or(origin);
+                let origin = crate::runtime::replay::start().unwrap_or(origin);
                 Mono(nanos(now.saturating_duration_since(origin)))
             }
         }

@@ -29,7 +29,7 @@ impl LeaseId {
     #[must_use]
     pub fn fresh() -> Self {
         #[cfg(feature = "testing")]
-        if crate::replay::start().is_some() {
+        if crate::runtime::replay::start().is_some() {
             return Self::counted();
         }
         LeaseId(random())
@@ -81,7 +81,7 @@ impl LeaseId {
 #[cfg(feature = "testing")]
 pub fn seed_this_thread(seed: u64) {
     NEXT.set(u128::from(seed) << 64);
-    crate::replay::begin();
+    crate::runtime::replay::begin();
 }
 
 impl fmt::Display for LeaseId {
@@ -108,7 +108,8 @@ fn random() -> u128 {
         Ok(()) => u128::from_le_bytes(bytes),
         // The system has no random source. The hash keys of the standard library are random, too.
         Err(_) => {
-            let half = |salt: u64| u128::from(RandomState::new().hash_one((salt, crate::clock::wall_micros())));
+            let half =
+                |salt: u64| u128::from(RandomState::new().hash_one((salt, crate::runtime::clock::wall_micros())));
             half(1) << 64 | half(2)
         }
     }

@@ -5,12 +5,14 @@ use std::{borrow::Cow, time::Duration};
 use tokio::runtime::Handle;
 
 use crate::{
-    clock::Mono,
     error::InvalidOption,
-    holder::Owner,
-    key::name::Key,
-    mode::{Choice, Mode},
-    retry::RetryPolicy,
+    model::{
+        holder::Owner,
+        key::name::Key,
+        mode::{Choice, Mode},
+    },
+    policy::retry::RetryPolicy,
+    runtime::clock::Mono,
 };
 
 /// The shortest and longest lease.
@@ -140,7 +142,7 @@ pub enum Fairness {
 
 /// What happens if bodies wait for each other's locks. This is an option of the locker.
 ///
-#[doc = include_str!("locker/deadlock/rules.markdown")]
+#[doc = include_str!("../locker/deadlock/rules.markdown")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub enum OnDeadlock {
@@ -314,11 +316,11 @@ impl Options {
 /// A type that cannot obey all options takes the `common` ones, and names the others.
 macro_rules! setters {
     () => {
-        $crate::options::setters!(common and wait, take_over, min_hold, release_mode);
+        $crate::policy::options::setters!(common and wait, take_over, min_hold, release_mode);
     };
     (only wait) => {
         /// The longest wait for a lock, up to 30 days. There is no limit by default. Zero means one attempt.
-        pub fn wait(self, wait: impl Into<$crate::options::Wait>) -> Self {
+        pub fn wait(self, wait: impl Into<$crate::policy::options::Wait>) -> Self {
             let wait = wait.into();
             self.set(|options| options.wait = wait)
         }
@@ -345,26 +347,26 @@ macro_rules! setters {
     };
     (only release_mode) => {
         /// Whether `synchronized` waits for the release after its body has ended. It does by default.
-        pub fn release_mode(self, mode: $crate::options::ReleaseMode) -> Self {
+        pub fn release_mode(self, mode: $crate::policy::options::ReleaseMode) -> Self {
             self.set(|options| options.release = mode)
         }
     };
     (common $(and $($further:ident),+)?) => {
-        $($($crate::options::setters!(only $further);)+)?
+        $($($crate::policy::options::setters!(only $further);)+)?
 
         /// How long a lease lasts without a renewal: 30 s by default, and 50 ms to 24 h or `Ttl::Never`.
-        pub fn ttl(self, ttl: impl Into<$crate::options::Ttl>) -> Self {
+        pub fn ttl(self, ttl: impl Into<$crate::policy::options::Ttl>) -> Self {
             let ttl = ttl.into();
             self.set(|options| options.ttl = ttl)
         }
 
         /// The pauses between attempts, if the store does not notify waiters: 10 ms by default, growing to 1 s.
-        pub fn retry(self, retry: $crate::retry::RetryPolicy) -> Self {
+        pub fn retry(self, retry: $crate::policy::retry::RetryPolicy) -> Self {
             self.set(|options| options.retry = retry)
         }
 
         /// How often leases are renewed: every third of the ttl by default, at least every two thirds, or never.
-        pub fn renew(self, renew: $crate::options::Renew) -> Self {
+        pub fn renew(self, renew: $crate::policy::options::Renew) -> Self {
             self.set(|options| options.renew = renew)
         }
 
@@ -386,7 +388,7 @@ macro_rules! setters {
         }
 
         /// What happens to the body of `synchronized` if its lock is lost. By default, tasklock cancels the body.
-        pub fn on_lost(self, on_lost: $crate::options::OnLost) -> Self {
+        pub fn on_lost(self, on_lost: $crate::policy::options::OnLost) -> Self {
             self.set(|options| options.on_lost = on_lost)
         }
 

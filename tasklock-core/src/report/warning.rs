@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use crate::mutex::lock;
+use crate::runtime::mutex::lock;
 
 /// The target of [`warn`] in the log.
 pub const SETUP: &str = "tasklock::setup";

@@ -4,7 +4,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use hashbrown::HashTable;
 
-use crate::{key::name::Key, mutex::lock};
+use crate::{model::key::name::Key, runtime::mutex::lock};
 
 /// A fixed number of independent tables (stripes), each behind its own mutex and in its own cache lines.
 #[derive(Debug)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::retry::RetryPolicy;
+use crate::policy::retry::RetryPolicy;
 
 /// Pauses that double up to a cap. Each is shortened at random by up to a half, so that the clients of a restarted
 /// server do not all return at once.
