@@ -5,7 +5,7 @@ use http::{
     header::{CONTENT_TYPE, RETRY_AFTER},
 };
 
-use crate::error::LockError;
+use crate::error::lock_error::LockError;
 
 /// A handler can return a [`LockError`]. The client receives one of these responses:
 ///

@@ -16,7 +16,7 @@ use super::{
     value_store::ValueStore,
 };
 use crate::{
-    error::BackendError,
+    error::backend_error::BackendError,
     model::{holder::LockState, key::name::Key, lease_id::LeaseId},
 };
 

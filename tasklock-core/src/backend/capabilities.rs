@@ -3,7 +3,7 @@
 use std::{fmt, time::Duration};
 
 use crate::{
-    error::{
+    error::lock_error::{
         InvalidOption, LockError,
         missing::{PERMITS, POOLS, SHARED},
     },

@@ -8,7 +8,7 @@ use super::{
     request::{AcquireReply, BoxFuture, Claim, Event, ReleaseReply, RenewReply, Request, StepResult, WaitReply},
 };
 use crate::{
-    error::BackendError,
+    error::backend_error::BackendError,
     model::{holder::LockState, key::name::Key},
 };
 

@@ -31,7 +31,7 @@ pub use self::{
     withdrawn::Withdrawn,
 };
 pub use crate::{
-    error::{Applied, BackendError},
+    error::backend_error::{Applied, BackendError},
     model::{
         lease_id::LeaseId,
         mode::{Choice, Mode},

@@ -8,7 +8,7 @@ use super::{
     ValueChange, ValueStore, pool_store::Health,
 };
 use crate::{
-    error::{BackendError, LockError},
+    error::{backend_error::BackendError, lock_error::LockError},
     model::{holder::LockState, key::name::Key, lease_id::LeaseId},
     policy::options::Ttl,
     runtime::mutex::lock,

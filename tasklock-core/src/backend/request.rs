@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::{num::NonZeroU32, sync::Arc, time::Duration};
 
 use crate::{
-    error::BackendError,
+    error::backend_error::BackendError,
     model::{
         ending::LossReason,
         holder::{Holder, Owner},

@@ -1,7 +1,7 @@
 //! [`ValueStore`]: the optional part of a backend that stores a short text with each key.
 
 use super::request::{BoxFuture, Claim, RenewReply, StepResult};
-use crate::{error::InvalidOption, model::key::name::Key, policy::options::Ttl};
+use crate::{error::lock_error::InvalidOption, model::key::name::Key, policy::options::Ttl};
 
 /// The longest value, in bytes.
 pub(crate) const MAX_VALUE_BYTES: usize = 4096;

@@ -11,7 +11,7 @@ use std::{
 
 use super::request::StepResult;
 use crate::{
-    error::BackendError,
+    error::backend_error::BackendError,
     model::lease_id::LeaseId,
     runtime::{clock::Mono, mutex::lock},
 };

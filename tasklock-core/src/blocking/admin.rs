@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Locker;
 use crate::{
     driver::{inspect::Stats, shutdown::Drained},
-    error::LockError,
+    error::lock_error::LockError,
     locker::admin::Availability,
     model::{
         holder::LockState,

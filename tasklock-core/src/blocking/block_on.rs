@@ -14,7 +14,7 @@ use std::{
 use tokio::{runtime::Handle, task::coop::unconstrained};
 
 use crate::{
-    error::LockError,
+    error::lock_error::LockError,
     runtime::no_wait::{NoWait, runs_tasks, thread_is_ending},
 };
 

@@ -9,8 +9,8 @@ use super::{
     block_on::{block_on, may_block},
 };
 use crate::{
-    driver::background::Background, error::LockError, locker::lease::Lease, locks, model::ending::ReleaseOutcome,
-    policy::options::Ttl, tickets::ticket::Ticket,
+    driver::background::Background, error::lock_error::LockError, locker::lease::Lease, locks,
+    model::ending::ReleaseOutcome, policy::options::Ttl, tickets::ticket::Ticket,
 };
 
 macro_rules! guard {

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     backend::value_store::When,
     driver::background::Background,
-    error::LockError,
+    error::lock_error::LockError,
     locker::{
         current,
         held::Held,

@@ -45,7 +45,9 @@ pub use self::{
     locks::{AllKeys, AnyKey, KeyLock, LockValue, Pool, PoolMember, ReentrantKey, RwKey},
     tickets::{ParkedLock, ResumedGuard},
 };
-use crate::{driver::background::Background, error::LockError, model::key::name::IntoKey, tickets::ticket::Ticket};
+use crate::{
+    driver::background::Background, error::lock_error::LockError, model::key::name::IntoKey, tickets::ticket::Ticket,
+};
 
 /// A [`crate::Locker`] for synchronous code. Cheap to clone.
 ///

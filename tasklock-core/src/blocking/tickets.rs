@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     driver::background::Background,
-    error::LockError,
+    error::lock_error::LockError,
     locker::lease::Lease,
     model::ending::ReleaseOutcome,
     policy::options::{Ttl, Wait},

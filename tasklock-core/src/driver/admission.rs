@@ -39,7 +39,7 @@ use tokio::{
 
 use crate::{
     backend::BoxFuture,
-    error::BackendError,
+    error::backend_error::BackendError,
     policy::time_limits::{BACKLOG, StoreHealth},
     report::audience::QueueGauge,
     runtime::{

@@ -15,7 +15,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{error::LockError, policy::time_limits::CLEANUP_WAIT, runtime::mutex::lock};
+use crate::{error::lock_error::LockError, policy::time_limits::CLEANUP_WAIT, runtime::mutex::lock};
 
 /// A current-thread runtime in its own thread.
 pub(crate) struct Background {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::services::Services;
-use crate::{error::BackendError, model::key::name::Key};
+use crate::{error::backend_error::BackendError, model::key::name::Key};
 
 /// The state of an acquisition when it timed out. A store error, or a try that finds the lock held, needs no diagnosis.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use super::{driver::Driver, extension_queue::Extension, hold::Hold};
-use crate::{engine::Change, error::LockError, policy::options::Ttl};
+use crate::{engine::Change, error::lock_error::LockError, policy::options::Ttl};
 
 impl Driver {
     /// Renews the lease now, with this change.

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     engine::{CallId, TaskId},
-    error::{BackendError, LockError},
+    error::{backend_error::BackendError, lock_error::LockError},
     model::{ending::ReleaseOutcome, key::name::Key, token::FencingToken},
     report::reporter::Report,
     runtime::call_context::Priority,

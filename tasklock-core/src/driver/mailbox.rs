@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::hold::Hold;
-use crate::{error::LockError, runtime::mutex::lock};
+use crate::{error::lock_error::LockError, runtime::mutex::lock};
 
 #[derive(Default)]
 pub(super) struct Mailbox(Mutex<MailboxState>);

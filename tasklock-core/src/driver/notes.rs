@@ -12,7 +12,7 @@ use super::{
 use crate::{
     backend::Intent,
     engine::{Answer, Call, StoreCall},
-    error::BackendError,
+    error::backend_error::BackendError,
     model::holder::Holder,
     report::reporter::Report,
     runtime::clock::Mono,

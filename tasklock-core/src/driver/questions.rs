@@ -8,7 +8,10 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{admission::Admitted, diagnosis::Symptom, driver::Driver, store::caught};
 use crate::{
     backend::{StepResult, erased::DynLock},
-    error::{BackendError, LockError, missing},
+    error::{
+        backend_error::BackendError,
+        lock_error::{LockError, missing},
+    },
     model::key::name::Key,
     policy::time_limits::{CallTimer, QUERY_TIMEOUT, TimeLimit},
     report::observer::Observed,

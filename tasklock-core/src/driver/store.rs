@@ -18,7 +18,7 @@ use crate::{
         erased::{DynLock, gone},
     },
     engine::{Answer, Call, Failure, Policy, Renewal, StoreCall},
-    error::{Applied, BackendError},
+    error::backend_error::{Applied, BackendError},
     model::{holder::Holder, key::name::Key, lease_id::LeaseId},
     policy::options::{Options, Ttl},
     runtime::clock::{Mono, rounded},

@@ -7,7 +7,7 @@ use super::{
     services::Services,
     tasks::{LIVENESS_INTERVAL, PICK_UP_TIMEOUT, Stage, Tasks, twice},
 };
-use crate::{engine::Input, error::BackendError, report::reporter::Report, runtime::clock::Mono};
+use crate::{engine::Input, error::backend_error::BackendError, report::reporter::Report, runtime::clock::Mono};
 
 /// The shortest pause between two warnings. It limits the work for a key with many waiters.
 const WARNING_PAUSE: Duration = Duration::from_secs(1);

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     engine::{CallId, TaskId, Waiter},
-    error::BackendError,
+    error::backend_error::BackendError,
     model::{holder::Holder, key::name::Key, lease_id::LeaseId},
     report::reporter::Report,
     runtime::clock::Mono,

@@ -13,7 +13,10 @@ use super::{
 use crate::{
     backend::{Claim, Grant, Request, Validity},
     engine::{Answer, Input, StoredGrant},
-    error::{BackendError, LockError, missing},
+    error::{
+        backend_error::BackendError,
+        lock_error::{LockError, missing},
+    },
     model::{ending::ReleaseOutcome, mode::Mode, token::FencingToken},
     policy::{options::Options, part::Part},
     report::reporter::Report,

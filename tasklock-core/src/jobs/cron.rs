@@ -16,7 +16,7 @@ use super::{
     expression::{check, parse, pitfalls},
     status::Times,
 };
-use crate::{error::InvalidOption, report::warning::warn};
+use crate::{error::lock_error::InvalidOption, report::warning::warn};
 
 /// A job that starts up to this many seconds before a tick can still belong to that tick.
 const MAX_EARLY_SECONDS: i64 = 60;

@@ -31,7 +31,7 @@ use super::{
     warning::Warning,
 };
 use crate::{
-    error::LockError, locker::current::current, model::ending::LossReason, policy::retry::ERROR_PAUSES,
+    error::lock_error::LockError, locker::current::current, model::ending::LossReason, policy::retry::ERROR_PAUSES,
     runtime::mutex::lock,
 };
 

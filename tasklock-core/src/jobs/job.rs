@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     backend::value_store::When,
-    error::{InvalidOption, LockError},
+    error::lock_error::{InvalidOption, LockError},
     kinds::{keyed::KeyLock, value::LockValue},
     locker::locker::Locker,
     model::{

@@ -20,7 +20,7 @@ use super::{
     warning::Warning,
 };
 use crate::{
-    error::{InvalidOption, LockError},
+    error::lock_error::{InvalidOption, LockError},
     kinds::keyed::KeyLock,
     locker::locker::Locker,
     model::key::name::IntoKey,

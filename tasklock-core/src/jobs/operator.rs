@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::{job::Job, pause_record::PauseRecord, tick::stored_now};
 use crate::{
     backend::value_store::When,
-    error::{InvalidOption, LockError},
+    error::lock_error::{InvalidOption, LockError},
     model::holder::{Holder, LockState},
     policy::options::Ttl,
 };

@@ -13,7 +13,7 @@ use std::{fmt, future::Future, time::Duration};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    error::LockError,
+    error::lock_error::LockError,
     kinds::keyed::KeyLock,
     locker::guard::Guard,
     policy::{options::Wait, retry::ERROR_PAUSES},

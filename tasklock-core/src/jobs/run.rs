@@ -71,7 +71,10 @@ use super::{
 };
 use crate::{
     driver::shutdown::RunningJob,
-    error::{BackendError, InvalidOption, LockError},
+    error::{
+        backend_error::BackendError,
+        lock_error::{InvalidOption, LockError},
+    },
     kinds::keyed::KeyLock,
     locker::{guard::Guard, held::Held, lease::Lease, running},
     model::{ending::LossReason, holder::Holder, lease_id::LeaseId},

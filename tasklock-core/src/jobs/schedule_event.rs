@@ -3,7 +3,7 @@
 use std::{fmt, time::SystemTime};
 
 use super::{tick::utc, warning::Warning};
-use crate::{error::LockError, runtime::escape::Escaped};
+use crate::{error::lock_error::LockError, runtime::escape::Escaped};
 
 /// What has happened to a schedule in this process: see [`Schedule::on_event`](crate::locks::Schedule::on_event).
 ///

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::error::InvalidOption;
+use crate::error::lock_error::InvalidOption;
 
 const LONGEST_JITTER: Duration = Duration::from_secs(24 * 3600);
 

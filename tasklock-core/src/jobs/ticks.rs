@@ -8,7 +8,7 @@ use std::{fmt, mem, ops::RangeInclusive};
 use super::last_seen::LastSeen;
 use crate::{
     backend::value_store::{MAX_VALUE_BYTES, When},
-    error::{Applied, LockError},
+    error::{backend_error::Applied, lock_error::LockError},
     kinds::value::LockValue,
     policy::options::Ttl,
 };

@@ -7,7 +7,7 @@ use super::{
     target::{Parts, Target},
 };
 use crate::{
-    error::LockError,
+    error::lock_error::LockError,
     locker::{
         guards::Guards,
         lease::Lease,

@@ -6,7 +6,7 @@ use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 
 use super::target::{Parts, Target};
 use crate::{
-    error::LockError,
+    error::lock_error::LockError,
     locker::{
         acquire::acquire,
         guard::Guard,

@@ -3,7 +3,7 @@
 use std::{future::Future, num::NonZeroU32, pin::pin, slice, sync::Arc};
 
 use crate::{
-    error::{InvalidOption, LockError},
+    error::lock_error::{InvalidOption, LockError},
     locker::{
         acquire::acquire,
         guard::Guard,

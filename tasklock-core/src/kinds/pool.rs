@@ -13,7 +13,10 @@ use crate::{
         pool_store::Health,
     },
     driver::{driver::Driver, questions::QueryOptions},
-    error::{Applied, LockError, missing},
+    error::{
+        backend_error::Applied,
+        lock_error::{LockError, missing},
+    },
     locker::{
         acquire::acquire,
         lease::Lease,

@@ -3,7 +3,7 @@
 use std::{fmt, ops::Deref};
 
 use crate::{
-    error::LockError,
+    error::lock_error::LockError,
     locker::{guard::Guard, held::Held},
     model::ending::ReleaseOutcome,
 };

@@ -4,7 +4,7 @@ use std::{future::Future, sync::Arc};
 
 use super::{pool::Pool, pool_guard::PoolGuard};
 use crate::{
-    error::LockError,
+    error::lock_error::LockError,
     locker::{lease::Lease, locker::Locker, synchronized::synchronized},
     model::{holder::LockState, mode::Choice},
     policy::options::{Options, setters},

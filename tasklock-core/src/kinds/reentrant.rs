@@ -4,7 +4,7 @@ use std::{fmt, future::Future, ops::Deref, pin::pin, slice, sync::Arc};
 
 use super::keyed::KeyLock;
 use crate::{
-    error::{InvalidOption, LockError},
+    error::lock_error::{InvalidOption, LockError},
     locker::{
         acquire::acquire,
         guard::Guard,

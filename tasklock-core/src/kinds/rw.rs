@@ -2,7 +2,7 @@
 
 use super::keyed::KeyLock;
 use crate::{
-    error::LockError,
+    error::lock_error::LockError,
     locker::{guard::Guard, locker::Locker},
     model::key::name::IntoKey,
     policy::options::{Options, setters},

@@ -20,7 +20,7 @@ use crate::{
         AcquireError, Answer, Failure,
         several::{Attempts, Need, Next, Tried},
     },
-    error::{BackendError, LockError},
+    error::{backend_error::BackendError, lock_error::LockError},
     locker::{acquire::acquire, current, guards::Guards, lease::Lease, locker::Locker},
     model::key::name::Key,
     policy::{

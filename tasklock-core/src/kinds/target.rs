@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::{error::LockError, locker::locker::Locker, policy::options::Options};
+use crate::{error::lock_error::LockError, locker::locker::Locker, policy::options::Options};
 
 /// The locker, keys and options of a lock, or the error of an invalid argument. Creating a lock never fails, so every
 /// call on the lock returns this error instead.

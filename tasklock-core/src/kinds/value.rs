@@ -9,7 +9,7 @@ use crate::{
         value_store::{When, check_keep, check_value},
     },
     driver::{driver::Driver, questions::QueryOptions},
-    error::LockError,
+    error::lock_error::LockError,
     locker::{
         current::{current, is_under_lock},
         locker::Locker,

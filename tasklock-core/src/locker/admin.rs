@@ -8,7 +8,7 @@ use super::locker::Locker;
 use crate::{
     backend::erased::gone,
     driver::driver::Driver,
-    error::{LockError, missing},
+    error::lock_error::{LockError, missing},
     model::{
         holder::{Holder, LockState},
         key::name::{IntoKey, Key},

@@ -10,7 +10,7 @@ use std::{
 use super::{guard::Guard, guards::Guards, lease::Lease, owners::OwnerShare};
 use crate::{
     driver::{driver::Driver, releasing::Releasing},
-    error::LockError,
+    error::lock_error::LockError,
     model::ending::ReleaseOutcome,
 };
 

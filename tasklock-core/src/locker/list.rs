@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use super::locker::Locker;
 use crate::{
     backend::erased::gone,
-    error::{LockError, missing},
+    error::lock_error::{LockError, missing},
     model::{
         holder::LockState,
         key::name::{IntoKey as _, Key},

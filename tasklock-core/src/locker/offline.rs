@@ -12,7 +12,7 @@ use crate::{
         erased::DynLock,
         offline::{Expected, Offline},
     },
-    error::{BackendError, LockError},
+    error::{backend_error::BackendError, lock_error::LockError},
     policy::pauses::Pauses,
     report::warning::{SETUP, warn},
     runtime::escape::Escaped,

@@ -5,7 +5,7 @@ use std::{future::Future, sync::RwLock};
 use futures_util::FutureExt as _;
 
 use super::locker::Locker;
-use crate::{error::LockError, runtime::mutex::unpoisoned};
+use crate::{error::lock_error::LockError, runtime::mutex::unpoisoned};
 
 static DEFAULT: RwLock<Option<Locker>> = RwLock::new(None);
 

@@ -1,7 +1,7 @@
 //! The check of a lease in a transaction of PostgreSQL, for any database library.
 
 use super::lease::Lease;
-use crate::{error::LockError, model::ending::LossReason};
+use crate::{error::lock_error::LockError, model::ending::LossReason};
 
 impl Lease {
     /// Returns the SQL statement that lets PostgreSQL reject late writes. The locks must be in the same database.

@@ -10,7 +10,7 @@ use crate::{
         checkup::{Advice, Findings},
         erased::{DynLock, gone},
     },
-    error::LockError,
+    error::lock_error::LockError,
 };
 
 impl Locker {

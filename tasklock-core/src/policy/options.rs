@@ -5,7 +5,7 @@ use std::{borrow::Cow, time::Duration};
 use tokio::runtime::Handle;
 
 use crate::{
-    error::InvalidOption,
+    error::lock_error::InvalidOption,
     model::{
         holder::Owner,
         key::name::Key,

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use backoff::backoff::Backoff as _;
 
-use crate::error::InvalidOption;
+use crate::error::lock_error::InvalidOption;
 
 /// The pauses after failed calls.
 pub(crate) const ERROR_PAUSES: RetryPolicy =

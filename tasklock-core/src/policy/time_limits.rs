@@ -51,7 +51,7 @@
 use std::time::Duration;
 
 use crate::{
-    error::BackendError,
+    error::backend_error::BackendError,
     policy::options::{DEFAULT_TTL, Ttl},
     runtime::{call_context::Priority, clock::Mono},
 };

@@ -1,14 +1,14 @@
 //! What the backends, the crate `tasklock` and the CLI need of the core, in addition to its public API.
 
 use crate::{
-    error::LockError,
+    error::lock_error::LockError,
     locker::{builder::LockerBuilder, locker::Locker},
     model::key::name::Key,
 };
 
 pub use crate::{
     backend::offline::{Expected, Offline},
-    error::HIDDEN_ADDRESS,
+    error::lock_error::HIDDEN_ADDRESS,
     locker::builder::{apart_from_single_worker, start_offline},
     policy::{
         options::{DEFAULT_QUARANTINE, LONGEST_QUARANTINE, LONGEST_WAIT},

@@ -6,7 +6,7 @@ use tokio::sync::SetOnce;
 
 use crate::{
     blocking,
-    error::LockError,
+    error::lock_error::LockError,
     locker::{locker::Locker, scope::default_locker, synchronized::check_body},
     locks::{AllKeys, KeyLock, ReentrantKey},
     model::key::{

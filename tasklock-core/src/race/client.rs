@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::{contest::Contest, scoreboard::Scoreboard, seat::Seat};
 use crate::{
     backend::value_store::When,
-    error::LockError,
+    error::lock_error::LockError,
     locker::{guard::Guard, locker::Locker},
     policy::options::DEFAULT_TTL,
     runtime::mutex::lock,

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use super::{contest::Contest, latency::Latency};
-use crate::{error::LockError, model::ending::LossReason};
+use crate::{error::lock_error::LockError, model::ending::LossReason};
 
 /// What a [`Race`](super::Race) has seen so far.
 #[derive(Clone, Debug)]

@@ -25,7 +25,7 @@ use super::{
     seat::Seat,
 };
 use crate::{
-    error::{InvalidOption, LockError},
+    error::lock_error::{InvalidOption, LockError},
     locker::{guard::Guard, locker::Locker},
     runtime::{
         clock::{Clock, wall_micros},

@@ -14,7 +14,9 @@ use super::{
     report::{Loss, Outage, Report, Score, Stall, Violation, ViolationKind},
     seat::Seat,
 };
-use crate::{backend::capabilities::Fencing, error::LockError, locker::lease::Lease, model::ending::LossReason};
+use crate::{
+    backend::capabilities::Fencing, error::lock_error::LockError, locker::lease::Lease, model::ending::LossReason,
+};
 
 /// The maximum length of a report's lists of violations and losses.
 const MAX_LISTED: usize = 100;

@@ -10,7 +10,7 @@ use tracing::Span;
 
 use super::{observer::Observed, outcome::AcquireOutcome, reporter::Reporter, spans};
 use crate::{
-    error::LockError,
+    error::lock_error::LockError,
     model::{key::name::Key, token::FencingToken},
     runtime::clock::{Clock, Mono},
 };

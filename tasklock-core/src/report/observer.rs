@@ -7,7 +7,7 @@ use std::{
 
 use super::outcome::{AcquireOutcome, JobOutcome};
 use crate::{
-    error::BackendError,
+    error::backend_error::BackendError,
     model::{
         ending::{LossReason, ReleaseOutcome},
         holder::Blocked,

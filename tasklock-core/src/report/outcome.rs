@@ -1,6 +1,6 @@
 //! How an acquisition or a job has ended, for observers.
 
-use crate::error::LockError;
+use crate::error::lock_error::LockError;
 
 /// How an acquisition has ended: see [`Observed::AcquireEnded`](crate::Observed::AcquireEnded).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]

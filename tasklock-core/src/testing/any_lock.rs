@@ -7,7 +7,7 @@ use crate::{
         AcquireReply, AsyncLock, Capabilities, Claim, Event, Extensions, ReleaseReply, RenewReply, Request, StepResult,
         WaitReply, erased,
     },
-    error::BackendError,
+    error::backend_error::BackendError,
     locker::builder::LockerBuilder,
     model::{holder::LockState, key::name::Key},
 };

@@ -16,7 +16,7 @@ use crate::{
         PoolChange, PoolStore, ReleaseReply, RenewReply, Request, StepResult, Transfer, TransferReply, ValueChange,
         ValueStore, WaitReply, pool_store::Health,
     },
-    error::BackendError,
+    error::backend_error::BackendError,
     model::{ending::LossReason, holder::LockState, key::name::Key, lease_id::LeaseId},
     policy::options::Ttl,
     runtime::mutex,

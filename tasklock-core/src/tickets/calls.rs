@@ -11,7 +11,10 @@ use crate::{
         erased::{DynLock, gone},
     },
     driver::{driver::Driver, questions::QueryOptions},
-    error::{BackendError, LockError, missing},
+    error::{
+        backend_error::BackendError,
+        lock_error::{LockError, missing},
+    },
     model::{
         holder::{Holder, LockState, Owner},
         key::name::Key,

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     backend::{Claim, Request, TransferReply},
     driver::{in_transit::TransitMark, shutdown::InBackground},
-    error::{InvalidOption, LockError},
+    error::lock_error::{InvalidOption, LockError},
     locker::{guard::Guard, lease::Lease},
     model::holder::Owner,
     report::reporter::Report,

@@ -3,7 +3,10 @@
 use std::{fmt, str::FromStr, time::Duration};
 
 use crate::{
-    error::{BackendError, InvalidTicket, LockError},
+    error::{
+        backend_error::BackendError,
+        lock_error::{InvalidTicket, LockError},
+    },
     model::holder::{NEVER, Owner, PARKED, RESUMED},
     policy::options::Ttl,
 };

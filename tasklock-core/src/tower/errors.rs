@@ -11,7 +11,7 @@ use http_body::Frame;
 
 use super::body::{BoxError, LockBody};
 use crate::{
-    error::LockError,
+    error::lock_error::LockError,
     http::{grpc_response, response, status_and_text},
 };
 

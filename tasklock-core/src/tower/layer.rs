@@ -14,7 +14,7 @@ use super::{
     service::{HoldUntil, LockService, Select, Selection, Settings},
 };
 use crate::{
-    error::LockError,
+    error::lock_error::LockError,
     locker::locker::Locker,
     model::key::name::IntoKey,
     policy::options::{Options, setters},

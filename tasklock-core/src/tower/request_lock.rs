@@ -1,6 +1,6 @@
 //! [`RequestLock`]: the lock of one request.
 
-use crate::{error::LockError, kinds::keyed::KeyLock, locker::lease::Lease};
+use crate::{error::lock_error::LockError, kinds::keyed::KeyLock, locker::lease::Lease};
 
 /// What happens to the handler if the server drops its request.
 #[derive(Clone, Copy, Debug)]

@@ -9,7 +9,7 @@ use futures_util::future::join;
 
 use super::{Follower, Plan};
 use crate::{
-    error::LockError,
+    error::lock_error::LockError,
     jobs::{
         events::log,
         job::Job,

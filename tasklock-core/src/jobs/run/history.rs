@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Obstacle, Run, Trigger};
 use crate::{
-    error::LockError,
+    error::lock_error::LockError,
     jobs::{
         attempts::Verdict,
         pause_record::PauseRecord,

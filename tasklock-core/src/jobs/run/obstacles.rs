@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::{Obstacle, Rules, Run, may_resume};
 use crate::{
-    error::{BackendError, InvalidOption},
+    error::{backend_error::BackendError, lock_error::InvalidOption},
     jobs::{status::Status, warning::Warning},
     runtime::mutex::lock,
 };

@@ -7,7 +7,10 @@ use tokio::time::Instant;
 
 use super::{Ending, Once, Run, Undone};
 use crate::{
-    error::{BackendError, InvalidOption, LockError},
+    error::{
+        backend_error::BackendError,
+        lock_error::{InvalidOption, LockError},
+    },
     jobs::{
         pause_record::PauseRecord,
         retry_rule::{REJECTION_TIMEOUT, RetryRule},

@@ -11,7 +11,7 @@ use tokio::{
 use super::{Once, Run, RunPhase};
 use crate::{
     driver::driver::Driver,
-    error::LockError,
+    error::lock_error::LockError,
     jobs::{
         job::Job,
         retry_rule::{REJECTION_TIMEOUT, RetryRule, Warn},

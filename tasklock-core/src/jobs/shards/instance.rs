@@ -24,7 +24,9 @@ use super::{
     trust::Trust,
     vacancies::Vacancies,
 };
-use crate::{error::LockError, jobs::retry_rule::RetryRule, kinds::keyed::KeyLock, report::observer::Observed};
+use crate::{
+    error::lock_error::LockError, jobs::retry_rule::RetryRule, kinds::keyed::KeyLock, report::observer::Observed,
+};
 
 /// While shards move, rounds are this many times as frequent.
 const REBALANCE_SPEEDUP: u32 = 4;

@@ -8,7 +8,7 @@ use super::{
     settings::{Settings, round_of},
 };
 use crate::{
-    error::LockError,
+    error::lock_error::LockError,
     kinds::keyed::KeyLock,
     model::holder::{Holder, LockState},
 };

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     backend::Expiry,
-    error::{InvalidOption, LockError},
+    error::lock_error::{InvalidOption, LockError},
     kinds::keyed::KeyLock,
     locker::guard::Guard,
     model::{

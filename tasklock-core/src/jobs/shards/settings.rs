@@ -6,7 +6,7 @@ use tokio::sync::watch;
 
 use super::shard::Shard;
 use crate::{
-    error::{InvalidOption, LockError, missing},
+    error::lock_error::{InvalidOption, LockError, missing},
     jobs::events::log,
     kinds::keyed::KeyLock,
     model::{holder::LockState, key::name::Key},

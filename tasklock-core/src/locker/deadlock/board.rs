@@ -23,7 +23,7 @@ use crate::{
         ValueChange,
         value_store::{MAX_VALUE_BYTES, When},
     },
-    error::{BackendError, LockError},
+    error::{backend_error::BackendError, lock_error::LockError},
     locker::locker::Locker,
     model::key::name::{Key, Prefix},
 };

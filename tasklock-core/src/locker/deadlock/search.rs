@@ -31,7 +31,7 @@ use super::{
     waits::{self, BodyWait},
 };
 use crate::{
-    error::LockError,
+    error::lock_error::LockError,
     locker::locker::Locker,
     model::{key::name::Key, lease_id::LeaseId},
 };

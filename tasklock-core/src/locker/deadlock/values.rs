@@ -22,7 +22,7 @@ use crate::{
         value_store::{MAX_VALUE_BYTES, When},
     },
     driver::questions::QueryOptions,
-    error::LockError,
+    error::lock_error::LockError,
     locker::locker::Locker,
     model::{
         holder::Blocked,

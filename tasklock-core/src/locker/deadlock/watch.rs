@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     driver::waiting::Wanted,
-    error::LockError,
+    error::lock_error::LockError,
     locker::{current::Bodies, locker::Locker},
     model::mode::Mode,
     runtime::clock::Mono,

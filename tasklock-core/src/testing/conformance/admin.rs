@@ -8,7 +8,7 @@ use std::{
 use super::{Suite, locker};
 use crate::{
     backend::{AsyncLock, value_store::When},
-    error::LockError,
+    error::lock_error::LockError,
     locker::admin::Availability,
     locks::LockValue,
     model::ending::LossReason,

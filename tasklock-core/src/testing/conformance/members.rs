@@ -7,7 +7,7 @@ use tokio::task::JoinHandle;
 use super::{Suite, locker};
 use crate::{
     backend::AsyncLock,
-    error::LockError,
+    error::lock_error::LockError,
     locks::{Pool, PoolGuard},
 };
 

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use super::{ROUNDING_TOLERANCE, Suite, TTL, busy, granted, locker, request};
 use crate::{
     backend::{AsyncLock, Claim, Intent, ReleaseReply, RenewReply, Request, TransferReply},
-    error::LockError,
+    error::lock_error::LockError,
     model::{ending::ReleaseOutcome, holder::Owner, mode::Mode, token::FencingToken},
     policy::options::Ttl,
     runtime::clock::Clock,

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use crate::{error::LockError, runtime::mutex};
+use crate::{error::lock_error::LockError, runtime::mutex};
 
 /// How many transient errors a suite tolerates. One stall of the machine fails all calls in flight, and a case has up
 /// to this many tasks.
