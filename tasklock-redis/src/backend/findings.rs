@@ -5,7 +5,7 @@ use tasklock_core::{
     keys::Key,
 };
 
-use crate::{backend::lock::RedisLock, connection::cluster::Cluster, layout::slot_of, protocol::rights};
+use crate::{backend::lock::RedisLock, connection::cluster::Cluster, layout::keys::slot_of, protocol::rights};
 
 impl Checkup for RedisLock {
     fn advice(&self) -> BoxFuture<'_, StepResult<Vec<Advice>>> {

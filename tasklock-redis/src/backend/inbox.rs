@@ -13,7 +13,7 @@ use tasklock_core::{
 };
 use tokio::sync::Notify;
 
-use crate::layout::{OwnerKey, lease_id_of, slot::Slot};
+use crate::layout::{keys::OwnerKey, members::lease_id_of, slot::Slot};
 
 /// The waiters of one client, by lease ID. A waiter is registered from before its first request until its release, so
 /// every notification finds its waiter.

@@ -2,7 +2,7 @@
 
 use tasklock_core::backend::{BoxFuture, Keys, LockList, StepResult};
 
-use crate::{backend::lock::RedisLock, layout::OwnerKey};
+use crate::{backend::lock::RedisLock, layout::keys::OwnerKey};
 
 impl LockList for RedisLock {
     fn scan<'a>(&'a self, prefix: &'a str, from: Option<&'a str>) -> BoxFuture<'a, StepResult<Keys>> {

@@ -16,7 +16,7 @@ use tasklock_core::{
 use crate::{
     backend::lock::{RedisLock, first_ttl, millis},
     error::rights,
-    layout::{Record, slot_of},
+    layout::{keys::slot_of, records::Record},
     protocol::{
         pools::{MAX_MEMBERS, PoolStep, encode_choice, parse_acquisition},
         reply::text,

@@ -32,7 +32,11 @@ use crate::{
         sweep::MasterSweep,
     },
     connection::{nodes::Nodes, window},
-    layout::{Client, OwnerKey, pattern_of_all, pool_in, slot::Slot},
+    layout::{
+        keys::{OwnerKey, pattern_of_all, pool_in},
+        members::Client,
+        slot::Slot,
+    },
     protocol::step::LockAnswer,
 };
 

@@ -13,7 +13,7 @@ use tasklock_core::{
 
 use crate::{
     backend::lock::{RedisLock, first_ttl},
-    layout::{Record, slot_of},
+    layout::{keys::slot_of, records::Record},
     protocol::step::{HolderRecord, LockAnswer},
 };
 
@@ -144,7 +144,7 @@ fn usual_poll_in(left: Option<Duration>, rank: u32, intent: Intent) -> Duration 
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(reply: &[u8]) {
     use crate::{
-        layout::{Client, OwnerKey},
+        layout::{keys::OwnerKey, members::Client},
         protocol::{
             call::ScriptStep as _,
             pools::parse_acquisition,

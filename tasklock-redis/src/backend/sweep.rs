@@ -12,7 +12,10 @@ use tasklock_core::{
 use crate::{
     backend::{history::SweepTarget, in_use::InUse},
     connection::nodes::Nodes,
-    layout::{Client, OwnerKey, slot_of},
+    layout::{
+        keys::{OwnerKey, slot_of},
+        members::Client,
+    },
     protocol::{
         pools::{MAX_MEMBERS, PoolStep},
         reply::{odd, text},

@@ -11,7 +11,7 @@ use tasklock_core::{
 
 use crate::{
     backend::lock::{RedisLock, millis},
-    layout::Client,
+    layout::members::Client,
     protocol::step::{Action, LockAnswer},
 };
 

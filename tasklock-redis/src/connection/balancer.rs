@@ -11,7 +11,7 @@ use tasklock_core::backend::{Advice, LeaseId, StepResult};
 
 use crate::{
     connection::{endpoint::Endpoint, info::Info, link::Link},
-    layout::Marker,
+    layout::keys::Marker,
 };
 
 /// Number of probe connections. With this many, 2 % of the checks miss a balancer that picks one of two servers at

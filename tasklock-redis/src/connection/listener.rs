@@ -14,7 +14,7 @@ use tasklock_core::__private::lock;
 use tokio::sync::Notify;
 
 use crate::connection::endpoint::OnPush;
-use crate::layout::{slot::Slot, slot_of_inbox};
+use crate::layout::{members::slot_of_inbox, slot::Slot};
 
 /// Receives the notifications of a server, in the task that reads the connection. Another task would have to wake up
 /// first, which delays each grant.

@@ -23,7 +23,7 @@ use crate::{
         session::Session,
     },
     error,
-    layout::probe_key,
+    layout::keys::probe_key,
     protocol::call::{ScriptForm, ScriptStep},
 };
 

@@ -2,7 +2,7 @@
 
 use tasklock_core::backend::BackendError;
 
-use crate::layout::pattern_of_all;
+use crate::layout::keys::pattern_of_all;
 
 /// The commands that locks and values use in scripts. Each has valid arguments, with `K` for a key.
 pub(crate) const COMMANDS: [&str; 21] = [

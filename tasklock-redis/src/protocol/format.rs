@@ -17,7 +17,7 @@ use tasklock_core::{
 
 use crate::{
     error::{self, rights},
-    layout::{Marker, prefix_of},
+    layout::keys::{Marker, prefix_of},
 };
 
 /// The key prefix that a locker uses by default.

@@ -6,7 +6,7 @@ use tasklock_core::backend::Advice;
 
 use crate::{
     error::rights::{COMMANDS, rules_for},
-    layout::Marker,
+    layout::keys::Marker,
     protocol::reply::text,
 };
 

@@ -8,7 +8,7 @@ use tasklock_core::{
 };
 
 use super::*;
-use crate::layout::{Client, MemberId};
+use crate::layout::members::{Client, MemberId};
 
 struct Case {
     inbox: Inbox,

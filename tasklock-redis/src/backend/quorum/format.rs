@@ -5,7 +5,7 @@ use std::time::Duration;
 use tasklock_core::backend::{BackendError, StepResult};
 
 use super::{lock::QuorumLock, tally::majority};
-use crate::{layout::Marker, protocol::format::Reading};
+use crate::{layout::keys::Marker, protocol::format::Reading};
 
 impl QuorumLock {
     /// Reads the marker from a majority of the nodes, and then waits up to `grace` for the other nodes.

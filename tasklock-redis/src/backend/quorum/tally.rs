@@ -9,7 +9,7 @@ use tasklock_core::{
 };
 
 use crate::{
-    layout::Record,
+    layout::records::Record,
     protocol::quorum::{NodeAnswer, NodeStep, VoteState},
 };
 

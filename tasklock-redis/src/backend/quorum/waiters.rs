@@ -42,7 +42,7 @@ impl Waiters {
 
     /// Handles a message of a node. `freed` notifies the longest waiter that the lock may be free.
     pub(super) fn deliver(&self, node: usize, message: &str) {
-        let Some(lease_id) = message.strip_prefix("freed ").and_then(crate::layout::lease_id_of) else {
+        let Some(lease_id) = message.strip_prefix("freed ").and_then(crate::layout::members::lease_id_of) else {
             return;
         };
         if let Some(waiter) = self.by_lease_id().get_mut(&lease_id) {
@@ -94,7 +94,7 @@ mod tests {
     use std::pin::pin;
 
     use super::*;
-    use crate::layout::Client;
+    use crate::layout::members::Client;
 
     #[tokio::test(start_paused = true)]
     async fn a_majority_wakes() {

@@ -26,7 +26,7 @@ use crate::{
     config::RedisConfig,
     connection::{link::LinkEvent, listener::OnMessage},
     layout::{
-        Client,
+        members::Client,
         slot::{COUNT, Slot},
     },
 };

@@ -22,7 +22,7 @@ use crate::{
     config::RedisConfig,
     connection::{link::LinkEvent, listener::OnMessage, node::Node, server::Warnings},
     error::{self, Redirect},
-    layout::{Client, slot::Slot},
+    layout::{members::Client, slot::Slot},
 };
 
 /// How many redirections a request follows before it fails with a retryable error.

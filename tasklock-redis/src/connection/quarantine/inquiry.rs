@@ -15,7 +15,7 @@ use crate::{
         session::Session,
     },
     error,
-    layout::{mark_of, slot::Slot},
+    layout::{keys::mark_of, slot::Slot},
     protocol::{
         mark::{self, Cause, Finding, Question},
         reply::text,
