@@ -124,8 +124,8 @@ impl Checks {
                 Ok(())
             }
             Effect::PassedOver => self.order.passed_over(process),
-            Effect::Cut => {
-                self.minimum_holds.cut(process);
+            Effect::MinHoldShortened => {
+                self.minimum_holds.shorten(process);
                 Ok(())
             }
         }

@@ -46,7 +46,7 @@ pub(crate) enum Input {
 
 /// The command of `tasklock` that runs the job.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Caller {
+pub(crate) enum JobCommand {
     Once,
     Schedule,
 }
@@ -69,13 +69,13 @@ pub(crate) struct Pipe {
 }
 
 impl Input {
-    pub(crate) fn now(caller: Caller) -> Self {
+    pub(crate) fn now(caller: JobCommand) -> Self {
         match fstat(stdin()).map(|status| FileType::from_raw_mode(status.st_mode)) {
             Ok(kind @ (FileType::Fifo | FileType::Socket)) => {
                 let reads = Pipe::now().has_writer.then(watch_reads).flatten();
                 let evidence = match (kind, &reads, caller) {
                     (FileType::Fifo, Some(_), _) => Evidence::Inotify,
-                    (FileType::Fifo, None, Caller::Once) => Evidence::Nothing,
+                    (FileType::Fifo, None, JobCommand::Once) => Evidence::Nothing,
                     _ => Evidence::Idle,
                 };
                 if !matches!(evidence, Evidence::Inotify) {

@@ -22,7 +22,7 @@ use tasklock::{
 use crate::{
     args::{self, Guarded},
     exit::{Failure, LOST, STORE, TOO_LONG},
-    input::{Caller, Input},
+    input::{Input, JobCommand},
     nesting::check_parents,
     outage::{self, announce},
     supervisor::{Limits, Link, Outcome},
@@ -63,7 +63,7 @@ pub(crate) async fn once(
     if once.job.at_most_once {
         job = job.at_most_once();
     }
-    let runner = Runner::new(Caller::Once, &once.guarded, &once.job, link);
+    let runner = Runner::new(JobCommand::Once, &once.guarded, &once.job, link);
     let command = || async {
         let attempted = runner.attempt(tick).await;
         if attempted.as_ref().is_err_and(|failed| failed.cause == FailureCause::Interrupted) {
@@ -170,7 +170,7 @@ pub(crate) async fn schedule(
     }
     check_parents(lock, &wanted.key, Wait::Forever).await?;
     announce_delay(&wanted.key, &wanted.job, verbose);
-    let runner = Runner::new(Caller::Schedule, &wanted.guarded, &wanted.job, link);
+    let runner = Runner::new(JobCommand::Schedule, &wanted.guarded, &wanted.job, link);
     run_schedule(schedule.until(link.stop.cancelled()), |tick| runner.attempt_until_lost(tick)).await?;
     if link.stop.is_cancelled() { Err(link.stop_failure()) } else { Ok(0) }
 }
@@ -183,7 +183,7 @@ fn announce_delay(key: &str, job: &args::Job, verbose: bool) {
 
 /// Runs the command of a job, under the lock of the current task.
 struct Runner<'a> {
-    caller: Caller,
+    caller: JobCommand,
     guarded: &'a Guarded,
     job: &'a args::Job,
     link: &'a Link,
@@ -196,7 +196,7 @@ struct Runner<'a> {
 }
 
 impl<'a> Runner<'a> {
-    fn new(caller: Caller, guarded: &'a Guarded, job: &'a args::Job, link: &'a Link) -> Self {
+    fn new(caller: JobCommand, guarded: &'a Guarded, job: &'a args::Job, link: &'a Link) -> Self {
         let starts = Mutex::new((SystemTime::UNIX_EPOCH, 0));
         Runner {
             caller,

@@ -14,7 +14,7 @@ use tasklock_core::{
 
 pub use self::store::Origin;
 use self::variables::Variables;
-use crate::connect::{Caller, connect_with_defaults};
+use crate::connect::{EntryPoint, connect_with_defaults};
 
 /// Connects to the store that the environment variable `TASKLOCK_URL` names.
 ///
@@ -45,7 +45,7 @@ use crate::connect::{Caller, connect_with_defaults};
 ///
 /// As [`connect`](crate::connect()).
 pub async fn from_env() -> Result<Locker, LockError> {
-    connect_from_env(Caller::Connect).await?.build()
+    connect_from_env(EntryPoint::Connect).await?.build()
 }
 
 /// Connects as [`from_env`] does, and returns the builder. Use it for options that no variable sets, such as an
@@ -59,15 +59,15 @@ pub async fn from_env() -> Result<Locker, LockError> {
 ///
 /// As [`from_env`].
 pub async fn connector_from_env() -> Result<LockerBuilder, LockError> {
-    connect_from_env(Caller::Connector).await
+    connect_from_env(EntryPoint::Connector).await
 }
 
 /// [`from_env`] for the CLI, which may have combined the address of the variables with that in its file.
 pub async fn from_env_cli(url: &str, origin: Origin) -> Result<Locker, LockError> {
-    connect_to(url, origin, &Variables::of(env::vars_os()), Caller::Cli).await?.build()
+    connect_to(url, origin, &Variables::of(env::vars_os()), EntryPoint::Cli).await?.build()
 }
 
-async fn connect_from_env(caller: Caller) -> Result<LockerBuilder, LockError> {
+async fn connect_from_env(caller: EntryPoint) -> Result<LockerBuilder, LockError> {
     let variables = Variables::of(env::vars_os());
     let Some((url, origin)) = store::address(&variables)? else {
         let reason = format!("is not set: set it to the address of a store, {}", advice_without_address());
@@ -80,7 +80,7 @@ async fn connect_to(
     url: &str,
     origin: Origin,
     variables: &Variables,
-    caller: Caller,
+    caller: EntryPoint,
 ) -> Result<LockerBuilder, LockError> {
     let settings = Settings::read(variables)?;
     warnings::collect(variables, url, origin).into_iter().for_each(warn);

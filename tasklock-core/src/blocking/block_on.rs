@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Fails on a thread that runs tokio tasks, because they would stop. `instead` is the call to await.
-pub(super) fn may_block(instead: &'static str) -> Result<(), LockError> {
+pub(super) fn check_blocking_is_allowed(instead: &'static str) -> Result<(), LockError> {
     if thread_is_ending() {
         return Err(LockError::NoRuntime);
     }
@@ -28,7 +28,7 @@ pub(super) fn may_block(instead: &'static str) -> Result<(), LockError> {
 
 /// Blocks the thread until `future` completes. Timers and connections belong to `runtime`.
 ///
-/// `Handle::block_on` would panic inside another `block_on`, where [`may_block`] allows the call.
+/// `Handle::block_on` would panic inside another `block_on`, where [`check_blocking_is_allowed`] allows the call.
 pub(super) fn block_on<T>(runtime: &Handle, future: impl Future<Output = T>) -> T {
     let _no_wait = NoWait::enter();
     let _entered = runtime.enter();

@@ -6,7 +6,7 @@ use tokio::runtime::Handle;
 
 use super::{
     after_drop::AfterDrop,
-    block_on::{block_on, may_block},
+    block_on::{block_on, check_blocking_is_allowed},
 };
 use crate::{
     driver::background::Background, error::lock_error::LockError, locker::lease::Lease, locks,
@@ -39,7 +39,7 @@ macro_rules! guard {
             /// As [`Guard::release`](crate::Guard::release). On a thread that runs tokio tasks, the call returns
             /// [`LockError::WouldBlock`], and the lock is released in the background.
             pub fn release(self) -> Result<$outcome, LockError> {
-                may_block("guard.release()")?;
+                check_blocking_is_allowed("guard.release()")?;
                 let _until_done = self.after_drop.into_runtime();
                 block_on(&self.handle, self.guard.release())
             }
@@ -51,7 +51,7 @@ macro_rules! guard {
             ///
             /// The errors of the call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
             pub fn call<R>(&self, call: impl AsyncFnOnce(&$guard) -> Result<R, LockError>) -> Result<R, LockError> {
-                may_block("guard")?;
+                check_blocking_is_allowed("guard")?;
                 block_on(&self.handle, call(&self.guard))
             }
         }
@@ -104,7 +104,7 @@ impl Guard {
     ///
     /// As the asynchronous call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
     pub fn extend(&self, ttl: impl Into<Ttl> + Send) -> Result<(), LockError> {
-        may_block("guard.extend(ttl)")?;
+        check_blocking_is_allowed("guard.extend(ttl)")?;
         block_on(&self.handle, self.guard.extend(ttl))
     }
 
@@ -115,7 +115,7 @@ impl Guard {
     /// As the asynchronous call. On a thread that runs tokio tasks, the call returns [`LockError::WouldBlock`], and the
     /// lock is released in the background.
     pub fn park(self, ticket: &Ticket, message: impl Into<String> + Send) -> Result<(), LockError> {
-        may_block("guard.park(ticket, message)")?;
+        check_blocking_is_allowed("guard.park(ticket, message)")?;
         let _until_done = self.after_drop.into_runtime();
         block_on(&self.handle, self.guard.park(ticket, message))
     }

@@ -6,7 +6,7 @@ use tokio::runtime::Handle;
 
 use super::{
     after_drop::AfterDrop,
-    block_on::{block_on, may_block},
+    block_on::{block_on, check_blocking_is_allowed},
     guards::{Guard, Guards, ReentrantGuard},
 };
 use crate::{
@@ -109,7 +109,7 @@ macro_rules! lock {
             ///
             /// As [`synchronized`](Self::synchronized), without the timeout.
             pub fn try_synchronized<R>(&self, body: impl FnOnce() -> R) -> Result<Option<R>, LockError> {
-                may_block(concat!($made, ".try_synchronized(body)"))?;
+                check_blocking_is_allowed(concat!($made, ".try_synchronized(body)"))?;
                 self.try_synchronized_with(|_| body())
             }
 
@@ -141,7 +141,7 @@ macro_rules! lock {
                 instead: &'static str,
                 call: impl AsyncFnOnce(&locks::$name) -> Result<R, LockError>,
             ) -> Result<R, LockError> {
-                may_block(instead)?;
+                check_blocking_is_allowed(instead)?;
                 block_on(&self.handle()?, call(&self.lock))
             }
 
@@ -244,7 +244,7 @@ impl RwKey {
     ///
     /// As [`KeyLock::acquire`].
     pub fn read(&self) -> Result<Guard, LockError> {
-        may_block("locker.rw(key).read()")?;
+        check_blocking_is_allowed("locker.rw(key).read()")?;
         self.reader.acquire()
     }
 
@@ -255,7 +255,7 @@ impl RwKey {
     ///
     /// [`LockError::Held`] if the lock is not free. Otherwise as [`read`](Self::read), without the timeout.
     pub fn try_read(&self) -> Result<Guard, LockError> {
-        may_block("locker.rw(key).try_read()")?;
+        check_blocking_is_allowed("locker.rw(key).try_read()")?;
         self.reader.try_acquire()
     }
 
@@ -267,7 +267,7 @@ impl RwKey {
     ///
     /// As [`KeyLock::acquire_if_free`].
     pub fn read_if_free(&self) -> Result<Option<Guard>, LockError> {
-        may_block("locker.rw(key).read_if_free()")?;
+        check_blocking_is_allowed("locker.rw(key).read_if_free()")?;
         self.reader.acquire_if_free()
     }
 
@@ -277,7 +277,7 @@ impl RwKey {
     ///
     /// As [`KeyLock::acquire`].
     pub fn write(&self) -> Result<Guard, LockError> {
-        may_block("locker.rw(key).write()")?;
+        check_blocking_is_allowed("locker.rw(key).write()")?;
         self.writer.acquire()
     }
 
@@ -288,7 +288,7 @@ impl RwKey {
     ///
     /// [`LockError::Held`] if the lock is not free. Otherwise as [`write`](Self::write), without the timeout.
     pub fn try_write(&self) -> Result<Guard, LockError> {
-        may_block("locker.rw(key).try_write()")?;
+        check_blocking_is_allowed("locker.rw(key).try_write()")?;
         self.writer.try_acquire()
     }
 
@@ -300,7 +300,7 @@ impl RwKey {
     ///
     /// As [`KeyLock::acquire_if_free`].
     pub fn write_if_free(&self) -> Result<Option<Guard>, LockError> {
-        may_block("locker.rw(key).write_if_free()")?;
+        check_blocking_is_allowed("locker.rw(key).write_if_free()")?;
         self.writer.acquire_if_free()
     }
 
@@ -359,7 +359,7 @@ impl LockValue {
     }
 
     fn block<R>(&self, call: impl AsyncFnOnce(&locks::LockValue) -> Result<R, LockError>) -> Result<R, LockError> {
-        may_block("locker.value(key)")?;
+        check_blocking_is_allowed("locker.value(key)")?;
         let _until_done = &self.runtime;
         block_on(self.value.locker()?.driver().runtime(), call(&self.value))
     }

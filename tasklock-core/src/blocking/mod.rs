@@ -38,7 +38,7 @@ mod tickets;
 
 use std::{future::Future, sync::Arc};
 
-use self::block_on::{block_on, may_block};
+use self::block_on::{block_on, check_blocking_is_allowed};
 
 pub use self::{
     guards::{Guard, Guards, ReentrantGuard},
@@ -87,7 +87,7 @@ impl Locker {
     pub fn start(
         make: impl Future<Output = Result<crate::locker::locker::Locker, LockError>>,
     ) -> Result<Self, LockError> {
-        may_block("connect(url)")?;
+        check_blocking_is_allowed("connect(url)")?;
         let runtime = Arc::new(Background::start()?);
         let locker = block_on(runtime.handle(), make)?;
         locker.keep_thread(&runtime);
@@ -100,7 +100,7 @@ impl Locker {
     ///
     /// As the asynchronous call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
     pub fn acquire(&self, key: impl IntoKey) -> Result<Guard, LockError> {
-        may_block("locker.acquire(key)")?;
+        check_blocking_is_allowed("locker.acquire(key)")?;
         self.key(key).acquire()
     }
 
@@ -111,7 +111,7 @@ impl Locker {
     ///
     /// [`LockError::Held`] if the lock is not free. Otherwise as [`acquire`](Self::acquire), without the timeout.
     pub fn try_acquire(&self, key: impl IntoKey) -> Result<Guard, LockError> {
-        may_block("locker.try_acquire(key)")?;
+        check_blocking_is_allowed("locker.try_acquire(key)")?;
         self.key(key).try_acquire()
     }
 
@@ -124,7 +124,7 @@ impl Locker {
     ///
     /// As the asynchronous call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
     pub fn acquire_if_free(&self, key: impl IntoKey) -> Result<Option<Guard>, LockError> {
-        may_block("locker.acquire_if_free(key)")?;
+        check_blocking_is_allowed("locker.acquire_if_free(key)")?;
         self.key(key).acquire_if_free()
     }
 
@@ -137,7 +137,7 @@ impl Locker {
     ///
     /// As [`acquire`](Locker::acquire), and [`LockError::Lost`].
     pub fn synchronized<T>(&self, key: impl IntoKey, body: impl FnOnce() -> T) -> Result<T, LockError> {
-        may_block("locker.synchronized(key, body)")?;
+        check_blocking_is_allowed("locker.synchronized(key, body)")?;
         self.key(key).synchronized_with(|_| body())
     }
 
@@ -147,7 +147,7 @@ impl Locker {
     ///
     /// As [`synchronized`](Locker::synchronized), without the timeout.
     pub fn try_synchronized<T>(&self, key: impl IntoKey, body: impl FnOnce() -> T) -> Result<Option<T>, LockError> {
-        may_block("locker.try_synchronized(key, body)")?;
+        check_blocking_is_allowed("locker.try_synchronized(key, body)")?;
         self.key(key).try_synchronized(body)
     }
 
@@ -233,7 +233,7 @@ impl Locker {
         instead: &'static str,
         call: impl AsyncFnOnce(&crate::locker::locker::Locker) -> Result<R, LockError>,
     ) -> Result<R, LockError> {
-        may_block(instead)?;
+        check_blocking_is_allowed(instead)?;
         block_on(self.locker.driver().runtime(), call(&self.locker))
     }
 }

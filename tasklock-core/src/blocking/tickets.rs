@@ -6,7 +6,7 @@ use tokio::runtime::Handle;
 
 use super::{
     after_drop::AfterDrop,
-    block_on::{block_on, may_block},
+    block_on::{block_on, check_blocking_is_allowed},
     guards::only_lease,
 };
 use crate::{
@@ -71,7 +71,7 @@ impl ParkedLock {
     ///
     /// As the asynchronous call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
     pub fn renew(&self) -> Result<(), LockError> {
-        may_block("locker.ticket(key, ticket).renew()")?;
+        check_blocking_is_allowed("locker.ticket(key, ticket).renew()")?;
         block_on(self.handle()?, self.lock.renew())
     }
 
@@ -81,7 +81,7 @@ impl ParkedLock {
     ///
     /// As the asynchronous call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
     pub fn resume(&self) -> Result<ResumedGuard, LockError> {
-        may_block("locker.ticket(key, ticket).resume()")?;
+        check_blocking_is_allowed("locker.ticket(key, ticket).resume()")?;
         let handle = self.handle()?.clone();
         let guard = block_on(&handle, self.lock.resume())?;
         let after_drop = AfterDrop::new(self.runtime.clone(), || only_lease(&guard));
@@ -94,7 +94,7 @@ impl ParkedLock {
     ///
     /// As the asynchronous call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
     pub fn release(&self) -> Result<ReleaseOutcome, LockError> {
-        may_block("locker.ticket(key, ticket).release()")?;
+        check_blocking_is_allowed("locker.ticket(key, ticket).release()")?;
         block_on(self.handle()?, self.lock.release())
     }
 
@@ -111,7 +111,7 @@ impl ResumedGuard {
     /// As the asynchronous call. On a thread that runs tokio tasks, the call returns [`LockError::WouldBlock`], and the
     /// lock is parked in the background.
     pub fn park(self) -> Result<(), LockError> {
-        may_block("guard.park()")?;
+        check_blocking_is_allowed("guard.park()")?;
         let _until_done = self.after_drop.into_runtime();
         block_on(&self.handle, self.guard.park())
     }
@@ -122,7 +122,7 @@ impl ResumedGuard {
     ///
     /// As [`park`](Self::park). After [`LockError::WouldBlock`], the lock is parked, and not released.
     pub fn release(self) -> Result<ReleaseOutcome, LockError> {
-        may_block("guard.release()")?;
+        check_blocking_is_allowed("guard.release()")?;
         let _until_done = self.after_drop.into_runtime();
         block_on(&self.handle, self.guard.release())
     }

@@ -64,22 +64,22 @@ pub(super) struct Admission {
     clock: Clock,
     health: Mutex<StoreHealth>,
     /// `None` without a limit.
-    lanes: Option<Lanes>,
+    quotas: Option<Quotas>,
     throttle: Arc<Throttle>,
     /// How long new calls have taken lately, in nanoseconds.
     average_latency: AtomicU64,
 }
 
-struct Lanes {
-    new: Lane,
-    begun: Lane,
-    releases: Lane,
+struct Quotas {
+    new: Quota,
+    begun: Quota,
+    releases: Quota,
 }
 
-struct Lane {
+struct Quota {
     permits: Arc<Semaphore>,
     queued: Arc<AtomicUsize>,
-    /// `Some` only in the lane for new calls.
+    /// `Some` only in the quota for new calls.
     throttle: Option<Arc<Throttle>>,
 }
 
@@ -120,13 +120,13 @@ impl Admission {
     pub(super) fn new(max_in_flight: usize, clock: Clock) -> Self {
         let most_withheld = max_in_flight.saturating_sub(LIMIT_IN_BACKLOG);
         let throttle = Arc::new(Throttle { lag: AtomicU64::new(0), withheld: AtomicUsize::new(0), most_withheld });
-        let lanes = (max_in_flight <= LARGEST_LIMIT).then(|| Lanes {
-            new: Lane::new(max_in_flight, Some(throttle.clone())),
-            begun: Lane::new(max_in_flight, None),
-            releases: Lane::new(max_in_flight * RELEASES_PER_ACQUISITION, None),
+        let quotas = (max_in_flight <= LARGEST_LIMIT).then(|| Quotas {
+            new: Quota::new(max_in_flight, Some(throttle.clone())),
+            begun: Quota::new(max_in_flight, None),
+            releases: Quota::new(max_in_flight * RELEASES_PER_ACQUISITION, None),
         });
         let health = Mutex::new(StoreHealth::new());
-        Admission { max_in_flight, clock, health, lanes, throttle, average_latency: AtomicU64::new(0) }
+        Admission { max_in_flight, clock, health, quotas, throttle, average_latency: AtomicU64::new(0) }
     }
 
     /// Locks the record of the store's health. Do not lock another mutex while holding the returned guard.
@@ -137,15 +137,15 @@ impl Admission {
     /// Admits a call at once, or gives it a position in the queue.
     #[inline]
     pub(super) fn enter(&self, priority: Priority) -> Result<Admitted, Queued> {
-        let Some(lanes) = &self.lanes else { return Ok(Admitted::default()) };
+        let Some(quotas) = &self.quotas else { return Ok(Admitted::default()) };
         match priority {
             Priority::Held => Ok(Admitted::default()),
-            Priority::Begun => lanes.begun.enter(),
-            Priority::Ending => lanes.releases.enter(),
-            Priority::New => match lanes.new.enter() {
+            Priority::Begun => quotas.begun.enter(),
+            Priority::Ending => quotas.releases.enter(),
+            Priority::New => match quotas.new.enter() {
                 // The call has its permit, but must still let the releases go first.
-                Ok(admitted) if lanes.releases.queued() > 0 => Err(lanes.new.queue(Box::pin(ready(admitted)))),
-                Err(queued) if lanes.new.queued() == 1 => {
+                Ok(admitted) if quotas.releases.queued() > 0 => Err(quotas.new.queue(Box::pin(ready(admitted)))),
+                Err(queued) if quotas.new.queued() == 1 => {
                     // A new queue is forming. Reset the average latency, which may be very old.
                     self.average_latency.store(0, Relaxed);
                     Err(queued)
@@ -216,7 +216,7 @@ impl Admission {
 
     /// Lets the releases that wait now go before a new call.
     async fn after_releases(&self, priority: Priority) {
-        let Some(Lanes { releases, .. }) = &self.lanes else { return };
+        let Some(Quotas { releases, .. }) = &self.quotas else { return };
         if priority == Priority::New && releases.queued() > 0 {
             _ = timeout(MAX_YIELD_TO_RELEASES, releases.permits.acquire()).await;
         }
@@ -224,20 +224,20 @@ impl Admission {
 
     /// Returns the number of queued acquisitions and queries.
     pub(super) fn queued(&self) -> usize {
-        self.lanes.as_ref().map_or(0, |lanes| lanes.new.queued() + lanes.begun.queued())
+        self.quotas.as_ref().map_or(0, |quotas| quotas.new.queued() + quotas.begun.queued())
     }
 
     /// Returns whether an admitted call may be in flight. Without a limit, calls are not counted.
     pub(super) fn may_have_calls(&self) -> bool {
-        self.lanes.as_ref().is_none_or(|Lanes { new, begun, releases }| {
-            let free: usize = [new, begun, releases].iter().map(|lane| lane.permits.available_permits()).sum();
+        self.quotas.as_ref().is_none_or(|Quotas { new, begun, releases }| {
+            let free: usize = [new, begun, releases].iter().map(|quota| quota.permits.available_permits()).sum();
             free + self.throttle.withheld.load(Relaxed) < self.max_in_flight * (2 + RELEASES_PER_ACQUISITION)
         })
     }
 
     /// Returns whether any call waits, including releases.
     pub(super) fn has_queue(&self) -> bool {
-        self.queued() > 0 || self.lanes.as_ref().is_some_and(|lanes| lanes.releases.queued() > 0)
+        self.queued() > 0 || self.quotas.as_ref().is_some_and(|quotas| quotas.releases.queued() > 0)
     }
 
     /// Records how late a timer of this process has fired.
@@ -262,15 +262,15 @@ impl Admission {
     /// In a long traffic spike, the first queued call is always about to give up. Without this minimum, the store would
     /// only grant locks that nobody uses.
     fn time_needed(&self, priority: Priority) -> Duration {
-        let others_wait = self.lanes.as_ref().is_some_and(|lanes| lanes.new.queued() > 0);
+        let others_wait = self.quotas.as_ref().is_some_and(|quotas| quotas.new.queued() > 0);
         let usual = if priority == Priority::New && others_wait { self.average_latency.load(Relaxed) } else { 0 };
         Duration::from_nanos(usual) * 3
     }
 }
 
-impl Lane {
+impl Quota {
     fn new(limit: usize, throttle: Option<Arc<Throttle>>) -> Self {
-        Lane { permits: Arc::new(Semaphore::new(limit)), queued: Arc::default(), throttle }
+        Quota { permits: Arc::new(Semaphore::new(limit)), queued: Arc::default(), throttle }
     }
 
     fn enter(&self) -> Result<Admitted, Queued> {

@@ -52,7 +52,7 @@ pub(super) struct Extras {
 
 pub(super) struct Task {
     pub(super) id: TaskId,
-    pub(super) caller: Caller,
+    pub(super) caller: Requester,
     /// The start of the acquisition.
     pub(super) since: Mono,
     /// When to warn next about a long wait or hold. Each interval is twice as long as the one before.
@@ -64,14 +64,14 @@ pub(super) struct Task {
 
 /// The tokio task that has begun an acquisition, or its thread outside of tasks.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Caller {
+pub(super) enum Requester {
     Task(tokio::task::Id),
     Thread(std::thread::ThreadId),
 }
 
-impl Caller {
+impl Requester {
     fn current() -> Self {
-        tokio::task::try_id().map_or_else(|| Caller::Thread(std::thread::current().id()), Caller::Task)
+        tokio::task::try_id().map_or_else(|| Requester::Thread(std::thread::current().id()), Requester::Task)
     }
 }
 
@@ -144,7 +144,7 @@ impl Tasks {
         let observed = !services.reporter.audience.is_present() || waiter.is_try();
         let warn_at = since.after(waiter.options.warn_after);
         let stage = Stage::Waiting { mailbox: None, observed };
-        let task = Task { id, caller: Caller::current(), since, warn_at, has_waited: false, stage };
+        let task = Task { id, caller: Requester::current(), since, warn_at, has_waited: false, stage };
         if let Some(extras) = &mut self.extras {
             // A task that waits again keeps its ID.
             extras.observed_until.take_if(|until| *until >= id);

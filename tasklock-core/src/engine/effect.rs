@@ -97,7 +97,7 @@ pub enum Effect {
     /// The store has not confirmed the end of this lease, which expires.
     Abandoned { lease: LeaseId, failure: Failure },
     /// Because of the shutdown, the lock is free before its minimum hold is over.
-    Cut,
+    MinHoldShortened,
     /// The first waiter does not get the lock, because it is near its caller's timeout.
     PassedOver,
 }

@@ -71,11 +71,11 @@ impl Contest {
     /// The pause after each attempt. It limits the load on a production store, and the cost if the store bills per
     /// request.
     pub(super) fn pause(self) -> Duration {
-        Duration::from_millis(if self.has_lanes() { 250 } else { 50 })
+        Duration::from_millis(if self.has_many_keys() { 250 } else { 50 })
     }
 
-    /// Whether the contest has many keys (*lanes*), with two clients on each.
-    pub(super) fn has_lanes(self) -> bool {
+    /// Whether the contest has many keys, with two clients on each.
+    pub(super) fn has_many_keys(self) -> bool {
         matches!(self, Contest::Held | Contest::Fresh)
     }
 }

@@ -60,7 +60,7 @@ pub(in crate::connection) async fn check_all(server: &Server, session: &Session)
 
 fn interval(server: &Server, session: &Session) -> Duration {
     match server.role {
-        _ if session.standing.has_quarantine() => IN_QUARANTINE,
+        _ if session.standing.is_quarantined() => IN_QUARANTINE,
         Role::Watched => WITH_REPLICAS,
         Role::Single if session.standing.most_replicas.load(Relaxed) > 0 => WITH_REPLICAS,
         // An isolated master of a cluster stops by itself.
