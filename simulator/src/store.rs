@@ -22,8 +22,8 @@ use crate::{
 const PROVISIONAL: Duration = Duration::from_secs(1);
 /// How long a waiter keeps its position without a further attempt.
 const POSITION: Duration = Duration::from_secs(30);
-/// The longest pause that the store recommends between two attempts.
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+/// The longest backoff that the store recommends between two attempts.
+const LONGEST_BACKOFF: Duration = Duration::from_secs(10);
 /// The members of a pool.
 pub(crate) const MEMBERS: [&str; 3] = ["a", "b", "c"];
 
@@ -220,7 +220,7 @@ impl Store {
             self.queue.push_back(QueuedLease { process, lease, terms: terms.clone(), seen: now, sent });
         }
         let left = self.next_expiry().map_or(Duration::ZERO, |until| Duration::from_nanos(until.saturating_sub(now)));
-        let retry_in = Some(left.clamp(Duration::from_secs(1), LONGEST_PAUSE));
+        let retry_in = Some(left.clamp(Duration::from_secs(1), LONGEST_BACKOFF));
         Answer::Busy { retry_in, enqueued, holder: self.holders.first().map(|holder| holder.token), is_extra: false }
     }
 

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tasklock_core::__private::Pauses;
+use tasklock_core::__private::Backoff;
 
 /// The maximum number of attempts. If all are rejected, the clock is really wrong.
 const ATTEMPTS: u32 = 4;
@@ -18,7 +18,7 @@ pub async fn with_fresh_signature<T, E, F>(
 where
     F: Future<Output = Result<T, E>>,
 {
-    let mut pauses = Pauses::new(Duration::from_millis(50), Duration::from_millis(300));
+    let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(300));
     let mut attempt = 1;
     loop {
         // The future of a request is large, and each async layer would keep a copy.
@@ -26,6 +26,6 @@ where
             Err(error) if is_clock_error(&error) && attempt < ATTEMPTS => attempt += 1,
             reply => return reply,
         }
-        pauses.wait().await;
+        backoff.wait().await;
     }
 }

@@ -48,7 +48,7 @@ pub(crate) async fn connect(cli: &Cli) -> Result<Locker, Failure> {
                 outage::end();
                 return Ok(lock);
             }
-            Err(error) if start.elapsed() < outage_timeout => retries.pause_or_fail(error).await,
+            Err(error) if start.elapsed() < outage_timeout => retries.back_off_or_fail(error).await,
             Err(error) => Err(error),
         };
         retry.map_err(|error| explain(connect_failure(error, &address)))?;

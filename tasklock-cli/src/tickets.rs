@@ -163,7 +163,7 @@ async fn retry<T>(
         let is_over = matches!(wait, Wait::For(wait) if start.elapsed() >= wait);
         match outcome {
             Err(LockError::Backend(error)) if may_repeat(&error) && !is_over => {
-                retries.pause_or_fail(error.into()).await?
+                retries.back_off_or_fail(error.into()).await?
             }
             outcome => return outcome,
         }

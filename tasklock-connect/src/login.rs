@@ -10,7 +10,7 @@ use super::{
     credentials::{Credentials, CredentialsProvider},
     files::{LastValid, read_password},
 };
-use tasklock_core::__private::{Pauses, warn};
+use tasklock_core::__private::{Backoff, warn};
 use tasklock_core::{backend::BackendError, errors::InvalidUrl};
 
 /// How often an open connection checks its password file for changes.
@@ -107,13 +107,13 @@ impl Login {
                 (Source::Provider(_), Some(time)) => sleep((time / 3 * 2).max(MIN_RENEWAL_INTERVAL)).await,
                 _ => pending().await,
             }
-            let mut pauses = Pauses::new(MIN_RENEWAL_INTERVAL, Duration::from_secs(10));
+            let mut backoff = Backoff::new(MIN_RENEWAL_INTERVAL, Duration::from_secs(10));
             let next = loop {
                 match self.credentials().await {
                     Ok(next) => break next,
                     Err(error) => warn(format_args!("the login cannot be renewed yet: {error}")),
                 }
-                pauses.wait().await;
+                backoff.wait().await;
             };
             if (&next.user, &next.password) != (&present.user, &present.password) {
                 return next;

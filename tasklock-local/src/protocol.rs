@@ -11,7 +11,7 @@ mod token_clock;
 mod values;
 
 pub(crate) use self::{
-    gate::CONFLICT_PAUSE,
+    gate::CONFLICT_BACKOFF,
     list::list,
     locks::{Attempt, Lease, Locks, WaitMethod},
     notifier::{Leases, Notifier, announce_break, wait_for_release},

@@ -3,4 +3,4 @@
 mod batches;
 pub(crate) mod lock;
 mod migrate;
-mod pause;
+mod suspension;

@@ -21,7 +21,7 @@ use lapin::{
 };
 use tasklock_connect::{Credentials, Login};
 use tasklock_core::{
-    __private::{Pauses, lock, warn},
+    __private::{Backoff, lock, warn},
     backend::{Advice, BackendError, Clock, Mono, StepResult},
 };
 use tokio::{
@@ -376,7 +376,7 @@ async fn monitor(session: Weak<Session>) {
         }
         // The deadline is 1 % of the two heartbeats early, because the broker's clock may run faster.
         let deadline = || session.safe_until().before(session.heartbeat / 50);
-        let mut pauses = Pauses::new(Duration::from_millis(20), Duration::from_millis(50));
+        let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(50));
         loop {
             let is_answered = tokio::select! {
                 reply = session.check() => reply.is_ok(),
@@ -391,7 +391,7 @@ async fn monitor(session: Weak<Session>) {
                 session.end();
                 return;
             }
-            pauses.wait().await;
+            backoff.wait().await;
         }
     }
 }
@@ -404,7 +404,7 @@ async fn renew_login(session: Weak<Session>, login: Login, mut present: Credenti
         present = login.renewal(&present).await;
         // A connection keeps its user.
         let Some(password) = present.password().filter(|_| present.user() == user.as_deref()) else { continue };
-        let mut pauses = Pauses::new(Duration::from_millis(100), Duration::from_secs(5));
+        let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
         loop {
             let Some(session) = session.upgrade().filter(|session| session.is_alive()) else { return };
             let update = session.connection.update_secret(password.into(), "a new password".into());
@@ -413,7 +413,7 @@ async fn renew_login(session: Weak<Session>, login: Login, mut present: Credenti
                 Err(error) => warn(format_args!("the login cannot be renewed yet: {error}")),
             }
             drop(session);
-            pauses.wait().await;
+            backoff.wait().await;
         }
     }
 }

@@ -15,7 +15,7 @@ use object_store::{
     path::Path,
 };
 use tasklock_core::{
-    __private::{CallContext, Pauses, Priority},
+    __private::{Backoff, CallContext, Priority},
     backend::{BackendError, StepResult},
 };
 use tasklock_record::{Page, Record, Reply, StoreTime, Stored, Write};
@@ -32,8 +32,8 @@ const PAGE_SIZE: usize = 100;
 const MAX_CONCURRENT_READS: usize = 16;
 /// How long the first attempt of a request may take before the client suspects a dead connection.
 const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The pause before retrying a throttled write. Some services accept only one write per second for each object.
-const THROTTLE_PAUSE: Duration = Duration::from_millis(1050);
+/// The backoff before retrying a throttled write. Some services accept only one write per second for each object.
+const THROTTLE_BACKOFF: Duration = Duration::from_millis(1050);
 
 type PutReply = Result<Reply<Write<String>>, Failure>;
 
@@ -110,7 +110,7 @@ impl Connection {
         // fail at the write that follows its own create.
         let is_throttled = |failure: &Failure| failure.refusal().is_some_and(|refusal| refusal.status == 429);
         if self.expects_throttling && outcome.as_ref().is_err_and(is_throttled) {
-            sleep(THROTTLE_PAUSE).await;
+            sleep(THROTTLE_BACKOFF).await;
             outcome = put().await;
         }
         let put = outcome?;
@@ -197,13 +197,13 @@ fn no_etag() -> Failure {
 
 /// Makes up to three attempts at a request that changes nothing.
 async fn with_retries<T, F: Future<Output = Result<T, Failure>>>(attempt: impl Fn() -> F) -> Result<T, Failure> {
-    let mut pauses = Pauses::new(Duration::from_millis(50), Duration::from_secs(1));
+    let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
     for limit in [FIRST_ATTEMPT_TIMEOUT, Duration::MAX] {
         match timeout(limit, attempt()).await {
             Ok(result) if !result.as_ref().is_err_and(Failure::is_outage) => return result,
             _ => {}
         }
-        pauses.wait().await;
+        backoff.wait().await;
     }
     attempt().await
 }

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The engine does not wait for the last pause between two releases.
-const LAST_PAUSE: Duration = Duration::from_secs(2);
+const LAST_BACKOFF: Duration = Duration::from_secs(2);
 const SLOWEST_MESSAGE: Duration = Duration::from_secs(15);
 
 impl World {
@@ -115,7 +115,7 @@ impl World {
         let is_own = |owner: usize, lease: LeaseId| {
             owner == process && state_of(lease) == number && !first_attempts.contains(&lease)
         };
-        let ended = later(self.now, LAST_PAUSE);
+        let ended = later(self.now, LAST_BACKOFF);
         let may_wait = |lease: LeaseId| {
             let is_over = unconfirmed.get(&lease).is_some_and(|release| release.until <= ended);
             is_over || lock.checks.exemptions.may_remain(lease)
@@ -147,11 +147,14 @@ impl World {
 
     /// Whether the store has this lease for longer than its process knows.
     fn is_left(&self, holder: &Holder) -> bool {
-        let (ended, checks) = (later(self.now, LAST_PAUSE), &self.locks[key_of(holder.lease)].checks);
+        let (ended, checks) = (later(self.now, LAST_BACKOFF), &self.locks[key_of(holder.lease)].checks);
         // A shutdown leaves a minimum hold to the store.
         if let Some(kept_until) = checks.minimum_holds.until(holder.lease) {
-            let longest =
-                if self.faults.slow_messages + self.faults.slow_extensions > 0 { SLOWEST_MESSAGE } else { LAST_PAUSE };
+            let longest = if self.faults.slow_messages + self.faults.slow_extensions > 0 {
+                SLOWEST_MESSAGE
+            } else {
+                LAST_BACKOFF
+            };
             return holder.until > later(self.clocks[holder.process].when(kept_until), longest);
         }
         let is_excused = |release: &Release| {

@@ -40,7 +40,7 @@ pub(super) struct FirstAttempt {
 }
 
 enum Stage {
-    Pauses,
+    BacksOff,
     Answered {
         sent: Mono,
         reply: Result<Vec<Grant>, Tried>,
@@ -68,7 +68,7 @@ impl World {
         };
         let (started, options) = (self.clocks[process].at(self.now), Arc::new(options));
         let (rule, leases) = (Attempts::new(options.clone(), started), self.new_leases(process, keys));
-        let attempt = FirstAttempt { rule, started, options, leases, unused: Vec::new(), stage: Stage::Pauses };
+        let attempt = FirstAttempt { rule, started, options, leases, unused: Vec::new(), stage: Stage::BacksOff };
         self.first_attempt_goes_on(process, attempt)
     }
 
@@ -76,8 +76,8 @@ impl World {
         if self.processes[process].abandoned {
             return Ok(());
         }
-        match std::mem::replace(&mut attempt.stage, Stage::Pauses) {
-            Stage::Pauses => self.send_attempt(process, attempt),
+        match std::mem::replace(&mut attempt.stage, Stage::BacksOff) {
+            Stage::BacksOff => self.send_attempt(process, attempt),
             Stage::Answered { reply: Err(tried), .. } => self.apply_rule(process, attempt, tried, &[]),
             Stage::Answered { sent, reply: Ok(grants) } => {
                 let confirms = grants.iter().any(|grant| grant.provisional);

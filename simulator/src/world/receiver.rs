@@ -5,7 +5,7 @@ use std::time::Duration;
 use tasklock_core::{
     RetryPolicy,
     backend::{LeaseId, Mono},
-    engine::{Answer, Call, CallId, Effect, Effects, Member, StoreCall, steady_pause},
+    engine::{Answer, Call, CallId, Effect, Effects, Member, StoreCall, steady_backoff},
 };
 
 use crate::{clock::TrueTime, ids::lease_id, store::Store};
@@ -53,9 +53,9 @@ impl Effects for Receiver<'_> {
         Some(answer)
     }
 
-    fn pause(&mut self, retry: &RetryPolicy, attempts: u32) -> Duration {
+    fn backoff(&mut self, retry: &RetryPolicy, attempts: u32) -> Duration {
         // The time varies enough for a random length: three quarters to five quarters.
         let eighths = 6 + (self.now.as_nanos() >> 10) as u32 % 5;
-        steady_pause(retry, attempts) / 8 * eighths
+        steady_backoff(retry, attempts) / 8 * eighths
     }
 }

@@ -22,7 +22,7 @@ use crate::runtime::{
 /// A timer that has not fired after this time is overdue.
 const GRACE: Duration = Duration::from_millis(5);
 /// The time between two probes (see `Stalls`), while a timer is overdue or a renewal is in flight.
-const PROBE_PAUSE: Duration = Duration::from_millis(100);
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The earliest timer of all keys of a driver.
 pub(super) struct Alarm {
@@ -78,7 +78,7 @@ impl Alarm {
     /// read the reply.
     pub(super) fn renewing(self: &Arc<Self>) -> Renewing {
         self.renewals.fetch_add(1, Ordering::SeqCst);
-        self.check_by(self.clock.now().after(PROBE_PAUSE));
+        self.check_by(self.clock.now().after(PROBE_INTERVAL));
         Renewing(self.clone())
     }
 
@@ -102,7 +102,7 @@ impl Watched for Alarm {
                 let now = self.clock.now();
                 let overdue_at = self.at().after(GRACE);
                 stalls.end_probe(now);
-                let next_probe = now.after(PROBE_PAUSE);
+                let next_probe = now.after(PROBE_INTERVAL);
                 self.check_by(if now < overdue_at { overdue_at.min(next_probe) } else { next_probe });
             });
         }

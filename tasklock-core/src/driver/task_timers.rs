@@ -9,8 +9,8 @@ use super::{
 };
 use crate::{engine::Input, error::backend_error::BackendError, report::reporter::Report, runtime::clock::Mono};
 
-/// The shortest pause between two warnings. It limits the work for a key with many waiters.
-const WARNING_PAUSE: Duration = Duration::from_secs(1);
+/// The shortest interval between two warnings. It limits the work for a key with many waiters.
+const WARNING_INTERVAL: Duration = Duration::from_secs(1);
 /// Until this time after a quarantine, no long wait is logged. The quarantine has its own line, and delays every key.
 const AFTER_QUARANTINE: Duration = Duration::from_secs(10);
 
@@ -40,7 +40,7 @@ impl Tasks {
                             None => inputs.push(Input::Silent(task.id)),
                         }
                     }
-                    self.liveness_check_at.min(task.warn_at.max(now.after(WARNING_PAUSE)))
+                    self.liveness_check_at.min(task.warn_at.max(now.after(WARNING_INTERVAL)))
                 }
                 Stage::Holding { offered: Some(_), hold, .. } if now < hold.acquired.after(PICK_UP_TIMEOUT) => {
                     hold.acquired.after(PICK_UP_TIMEOUT)

@@ -46,16 +46,16 @@ pub trait Effects {
         true
     }
 
-    /// The pause after this number of attempts. Drivers add jitter, so that processes do not retry in lockstep.
-    fn pause(&mut self, retry: &RetryPolicy, attempts: u32) -> Duration {
-        steady_pause(retry, attempts)
+    /// The backoff after this number of attempts. Drivers add jitter, so that processes do not retry in lockstep.
+    fn backoff(&mut self, retry: &RetryPolicy, attempts: u32) -> Duration {
+        steady_backoff(retry, attempts)
     }
 }
 
-/// The pause after this number of attempts, without jitter.
+/// The backoff after this number of attempts, without jitter.
 #[must_use]
-pub fn steady_pause(retry: &RetryPolicy, attempts: u32) -> Duration {
-    retry.jitter(0.0).pause(attempts)
+pub fn steady_backoff(retry: &RetryPolicy, attempts: u32) -> Duration {
+    retry.jitter(0.0).backoff(attempts)
 }
 
 impl Context<'_> {

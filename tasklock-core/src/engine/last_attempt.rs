@@ -1,5 +1,5 @@
 //! The last attempt of a polling request, shortly before its last waiter gives up. Otherwise a wait that ends during a
-//! pause would time out on a lock that has been free for most of that pause.
+//! backoff would time out on a lock that has been free for most of that backoff.
 //!
 //! This attempt is *early*: it precedes the regular poll at `next_call`, and neither moves nor counts as that poll.
 //! Unless it is granted or fails permanently, the waiters fare as if it had not been made. A request has only one, so
@@ -19,10 +19,10 @@ const TIMER_MARGIN: Duration = Duration::from_millis(50);
 const LONGEST_MARGIN: Duration = Duration::from_millis(500);
 
 impl StoreLease {
-    /// Returns when the last attempt is due, if this request pauses and should make one.
+    /// Returns when the last attempt is due, if this request backs off and should make one.
     pub(super) fn last_attempt_at(&self, cx: &Context<'_>, queue: &WaitQueue) -> Option<Mono> {
-        let is_pausing = self.is_early(cx.now) && self.call.is_none() && !self.is_queued;
-        if cx.policy.notifies || !is_pausing || self.has_made_last_attempt {
+        let is_backing_off = self.is_early(cx.now) && self.call.is_none() && !self.is_queued;
+        if cx.policy.notifies || !is_backing_off || self.has_made_last_attempt {
             return None;
         }
         let found = self.found_held.as_ref()?;

@@ -49,7 +49,7 @@ pub enum Need {
 pub enum Next {
     /// The task has all keys.
     Keep,
-    /// Make another attempt, after the pause for this number of failures.
+    /// Make another attempt, after the backoff for this number of failures.
     Repeat { failures: u32, new_lease_ids: bool },
     /// Other holders have some keys. The task waits for the keys one by one.
     OneByOne { withdraw: bool },

@@ -89,7 +89,7 @@ pub(super) async fn attempt<T, E, F: Future<Output = Result<T, Failed<E>>>, N: F
             return Err(failure);
         }
         failures += 1;
-        let backoff = BACKOFF.pause(failures);
+        let backoff = BACKOFF.backoff(failures);
         let text = format!("the job failed; retry {failures} of {retries} starts in {backoff:.1?}: {}", failure.text);
         let backoff = async {
             warn(text);

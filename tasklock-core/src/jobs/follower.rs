@@ -31,7 +31,7 @@ use super::{
     warning::Warning,
 };
 use crate::{
-    error::lock_error::LockError, locker::current::current, model::ending::LossReason, policy::retry::ERROR_PAUSES,
+    error::lock_error::LockError, locker::current::current, model::ending::LossReason, policy::retry::ERROR_BACKOFF,
     runtime::mutex::lock,
 };
 
@@ -244,7 +244,7 @@ impl<'a> Follower<'a> {
     }
 
     async fn back_off(&self, failures: u32) {
-        self.stop.run_until_cancelled(sleep(ERROR_PAUSES.pause(failures))).await;
+        self.stop.run_until_cancelled(sleep(ERROR_BACKOFF.backoff(failures))).await;
     }
 
     fn warn(&self, warning: Warning) {

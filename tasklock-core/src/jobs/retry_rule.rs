@@ -1,4 +1,4 @@
-//! [`RetryRule`]: whether jobs, leaders, shards and the CLI retry a call that has failed, and after which pause.
+//! [`RetryRule`]: whether jobs, leaders, shards and the CLI retry a call that has failed, and after which backoff.
 //!
 //! | error | retried |
 //! |---|---|
@@ -16,7 +16,7 @@ use crate::{
     error::lock_error::LockError,
     kinds::keyed::KeyLock,
     locker::guard::Guard,
-    policy::{options::Wait, retry::ERROR_PAUSES},
+    policy::{options::Wait, retry::ERROR_BACKOFF},
     runtime::clock::rounded,
 };
 
@@ -26,11 +26,11 @@ pub(super) const REJECTION_TIMEOUT: Duration = Duration::from_secs(120);
 /// The most outage time that one failed call can count for. The call may have spent the rest of its time waiting for a
 /// held lock.
 const OUTAGE_OF_ONE_CALL: Duration = Duration::from_secs(10);
-/// The pause after a failure that the user is shown.
-const ANNOUNCED_PAUSE: Duration = Duration::from_secs(5);
+/// The backoff after a failure that the user is shown.
+const ANNOUNCED_BACKOFF: Duration = Duration::from_secs(5);
 
-/// The CLI's pause between two attempts in a quarantine.
-const QUARANTINE_PAUSE: Duration = Duration::from_millis(500);
+/// The CLI's backoff between two attempts in a quarantine.
+const QUARANTINE_BACKOFF: Duration = Duration::from_millis(500);
 /// How far the end of a quarantine may move after its first error, because stores count in seconds.
 const QUARANTINE_MARGIN: Duration = Duration::from_secs(2);
 
@@ -102,29 +102,29 @@ impl<'a> RetryRule<'a> {
         RetryRule { rejection_timeout, ..self }
     }
 
-    /// For the CLI: passes each temporary error that is retried to `announce`, and then pauses for 5 s. Also outlasts one
+    /// For the CLI: passes each temporary error that is retried to `announce`, and then sleeps for 5 s. Also outlasts one
     /// quarantine.
     #[must_use]
     pub fn announcing(self, announce: Announce<'a>) -> Self {
         RetryRule { announce: Some(announce), ..self }
     }
 
-    /// Pauses before the next call.
+    /// Sleeps before the next call.
     ///
     /// # Errors
     ///
     /// Returns `error` if it must not be retried.
-    pub async fn pause_or_fail(&mut self, error: LockError) -> Result<(), LockError> {
+    pub async fn back_off_or_fail(&mut self, error: LockError) -> Result<(), LockError> {
         if let (Some(left), Some(announce)) = (self.rest_of_first_quarantine(&error), self.announce) {
             announce(&error, left.max(self.outage_left()));
-            sleep(QUARANTINE_PAUSE).await;
+            sleep(QUARANTINE_BACKOFF).await;
             self.call_began = Instant::now();
             return Ok(());
         }
         if !self.allows(&error) {
             return Err(error);
         }
-        self.pause(Some(&error)).await;
+        self.back_off(Some(&error)).await;
         Ok(())
     }
 
@@ -143,7 +143,7 @@ impl<'a> RetryRule<'a> {
         loop {
             match call().await {
                 Ok(value) => return Ok(value),
-                Err(error) => self.pause_or_fail(error).await?,
+                Err(error) => self.back_off_or_fail(error).await?,
             }
         }
     }
@@ -173,7 +173,7 @@ impl<'a> RetryRule<'a> {
             if is_wait_over && self.rest_of_first_quarantine(&error).is_none() {
                 return Err(error);
             }
-            self.pause_or_fail(error).await?;
+            self.back_off_or_fail(error).await?;
             if let Wait::For(wait) = wait {
                 lock = lock.wait(wait.saturating_sub(start.elapsed()));
             }
@@ -213,19 +213,19 @@ impl<'a> RetryRule<'a> {
     }
 
     /// Sleeps before the next retry. `error` is `None` if the caller reports the failure itself.
-    pub(super) async fn pause(&mut self, error: Option<&LockError>) {
+    pub(super) async fn back_off(&mut self, error: Option<&LockError>) {
         self.failures = self.failures.saturating_add(1);
         let is_permanent = error.is_some_and(|error| !error.is_retryable());
-        let mut pause = ERROR_PAUSES.pause(self.failures);
+        let mut backoff = ERROR_BACKOFF.backoff(self.failures);
         if let Some(announce) = self.announce.filter(|_| !is_permanent) {
             if let Some(error) = error {
                 announce(error, self.outage_left());
             }
-            pause = ANNOUNCED_PAUSE.min(self.outage_left());
+            backoff = ANNOUNCED_BACKOFF.min(self.outage_left());
         }
-        sleep(pause).await;
+        sleep(backoff).await;
         if !is_permanent {
-            self.spend(pause);
+            self.spend(backoff);
         }
         self.call_began = Instant::now();
     }

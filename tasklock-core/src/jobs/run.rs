@@ -78,7 +78,7 @@ use crate::{
     kinds::keyed::KeyLock,
     locker::{guard::Guard, held::Held, lease::Lease, running},
     model::{ending::LossReason, holder::Holder, lease_id::LeaseId},
-    policy::{options::ReleaseMode, part::Part, retry::ERROR_PAUSES},
+    policy::{options::ReleaseMode, part::Part, retry::ERROR_BACKOFF},
     report::outcome::JobOutcome,
     runtime::mutex::lock,
 };
@@ -294,7 +294,7 @@ impl<'a> Run<'a> {
                         break Err(self.undone(error, claim));
                     }
                     self.warn_of_outage(&error, since);
-                    sleep(ERROR_PAUSES.pause(u32::MAX)).await;
+                    sleep(ERROR_BACKOFF.backoff(u32::MAX)).await;
                     RunPhase::Waiting(claim)
                 }
                 // Return without `call.end`, so that observers see the call as cancelled.
@@ -302,16 +302,18 @@ impl<'a> Run<'a> {
                 RunPhase::Setback(error, _) if error.is_contended() => {
                     break Ok(Once::RunningAt(error.holder().cloned()));
                 }
-                RunPhase::Setback(error, claim) => match stop.run_until_cancelled(retries.pause_or_fail(error)).await {
-                    Some(Err(error)) => break Err(error.into()),
-                    Some(Ok(())) | None => RunPhase::Waiting(claim),
-                },
+                RunPhase::Setback(error, claim) => {
+                    match stop.run_until_cancelled(retries.back_off_or_fail(error)).await {
+                        Some(Err(error)) => break Err(error.into()),
+                        Some(Ok(())) | None => RunPhase::Waiting(claim),
+                    }
+                }
 
                 RunPhase::Ended(Err(Undone::Job(failure)))
                     if may_repeat(repeats) && self.may_run_again(&failure) && retries.may_retry_outage() =>
                 {
                     repeats += 1;
-                    stop.run_until_cancelled(retries.pause(None)).await;
+                    stop.run_until_cancelled(retries.back_off(None)).await;
                     RunPhase::Waiting(Write::NotSent)
                 }
                 RunPhase::Ended(ending) => break ending,

@@ -31,7 +31,7 @@ use crate::{
     policy::{
         options::{Options, setters},
         part::Part,
-        retry::{ERROR_PAUSES, TRY_ATTEMPTS},
+        retry::{ERROR_BACKOFF, TRY_ATTEMPTS},
         time_limits::QUERY_TIMEOUT,
     },
     report::reporter::Report,
@@ -403,9 +403,9 @@ impl Pool {
                         && attempt < TRY_ATTEMPTS =>
                 {
                     driver.report(&key, Report::CallFailed { call: "change of a pool", error });
-                    let pause = ERROR_PAUSES.pause(attempt);
+                    let backoff = ERROR_BACKOFF.backoff(attempt);
                     // Sleep on the locker's runtime, because the caller's runtime may have no timers.
-                    let paused = driver.runtime().spawn(async move { tokio::time::sleep(pause).await });
+                    let paused = driver.runtime().spawn(async move { tokio::time::sleep(backoff).await });
                     paused.await.map_err(|_| LockError::ShutDown)?;
                     attempt += 1;
                 }

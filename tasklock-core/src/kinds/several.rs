@@ -26,7 +26,7 @@ use crate::{
     policy::{
         options::{Options, Wait},
         part::{Millis, Part},
-        retry::ERROR_PAUSES,
+        retry::ERROR_BACKOFF,
         time_limits::{CallTimer, has_mostly_queued},
     },
     report::reporter::Report,
@@ -249,7 +249,7 @@ impl InOneStep {
                     if new_lease_ids {
                         self.requests.iter_mut().for_each(|request| request.lease_id = self.locker.driver().new_id());
                     }
-                    sleep(ERROR_PAUSES.pause(failures)).await;
+                    sleep(ERROR_BACKOFF.backoff(failures)).await;
                 }
             }
         }

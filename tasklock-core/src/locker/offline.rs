@@ -13,7 +13,7 @@ use crate::{
         offline::{Expected, Offline},
     },
     error::{backend_error::BackendError, lock_error::LockError},
-    policy::pauses::Pauses,
+    policy::backoff::Backoff,
     report::warning::{SETUP, warn},
     runtime::escape::Escaped,
 };
@@ -38,13 +38,13 @@ impl LateConnection {
         self,
         check: impl Fn(&Capabilities) -> Result<(), LockError> + Sync,
     ) -> Arc<dyn DynLock> {
-        let mut after_outage = Pauses::new(Duration::from_millis(100), Duration::from_secs(2));
+        let mut after_outage = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
         // Retry more slowly after a permanent error, because servers count and log failed logins.
-        let mut after_rejection = Pauses::new(Duration::from_secs(1), Duration::from_secs(10));
+        let mut after_rejection = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
         let mut is_refused = false;
         loop {
-            let pauses = if is_refused { &mut after_rejection } else { &mut after_outage };
-            pauses.wait().await;
+            let backoff = if is_refused { &mut after_rejection } else { &mut after_outage };
+            backoff.wait().await;
             let error = match self.attempt(&check).await {
                 Ok(backend) => return backend,
                 Err(error) => error,

@@ -360,7 +360,7 @@ macro_rules! setters {
             self.set(|options| options.ttl = ttl)
         }
 
-        /// The pauses between attempts, if the store does not notify waiters: 10 ms by default, growing to 1 s.
+        /// The backoff between attempts, if the store does not notify waiters: 10 ms by default, growing to 1 s.
         pub fn retry(self, retry: $crate::policy::retry::RetryPolicy) -> Self {
             self.set(|options| options.retry = retry)
         }

@@ -1,4 +1,4 @@
-//! [`RetryPolicy`]: the pauses between attempts. No other file uses the crate `backoff`.
+//! [`RetryPolicy`]: the backoff between attempts. No other file uses the crate `backoff`.
 
 use std::time::{Duration, Instant};
 
@@ -6,22 +6,22 @@ use backoff::backoff::Backoff as _;
 
 use crate::error::lock_error::InvalidOption;
 
-/// The pauses after failed calls.
-pub(crate) const ERROR_PAUSES: RetryPolicy =
+/// The backoff after failed calls.
+pub(crate) const ERROR_BACKOFF: RetryPolicy =
     RetryPolicy::exponential(Duration::from_millis(20), Duration::from_secs(1));
 /// The maximum number of attempts while the store fails, for a call that does not wait.
 pub(crate) const TRY_ATTEMPTS: u32 = 3;
 
-/// The pauses between the attempts of a waiter, if its store does not notify waiters.
+/// The backoff of a waiter: the time between its attempts, if its store does not notify waiters.
 ///
-/// A longer pause means fewer calls to the store, and a longer wait after a release. While the store does not answer,
-/// tasklock uses its own pauses.
+/// A longer backoff means fewer calls to the store, and a longer wait after a release. While the store does not answer,
+/// tasklock uses its own backoff.
 ///
-/// If the option [`wait`](crate::LockerBuilder::wait) would end the last waiter of a key during a pause, that waiter
+/// If the option [`wait`](crate::LockerBuilder::wait) would end the last waiter of a key during a backoff, that waiter
 /// makes one more attempt shortly before its timeout. It skips this attempt if the remaining time is too short for
 /// several round trips to the store.
 ///
-/// That attempt precedes the timeout by four round trips and a tenth of the wait (50 to 500 ms), unless the pause
+/// That attempt precedes the timeout by four round trips and a tenth of the wait (50 to 500 ms), unless the backoff
 /// begins later. It does not count for `max_attempts`, and the call still returns `Timeout` if the attempt is delayed
 /// or fails transiently. Waits that overlap share one such attempt.
 ///
@@ -57,34 +57,34 @@ pub struct RetryPolicy {
 }
 
 impl Default for RetryPolicy {
-    /// Pauses from 10 ms to 1 s: see [`exponential`](RetryPolicy::exponential).
+    /// A backoff from 10 ms to 1 s: see [`exponential`](RetryPolicy::exponential).
     fn default() -> Self {
         Self::exponential(Duration::from_millis(10), Duration::from_secs(1))
     }
 }
 
 impl RetryPolicy {
-    /// Pauses that begin with `first` and grow by half each time, up to `cap`. Each pause varies at random by up to a
+    /// A backoff that begins with `first` and grows by half each time, up to `cap`. Each backoff varies at random by up to a
     /// half, so that waiters do not all try at once.
     #[must_use]
     pub const fn exponential(first: Duration, cap: Duration) -> Self {
         RetryPolicy { first, cap, factor: 1.5, jitter: 0.5, attempts: None }
     }
 
-    /// Pauses that are always equal.
+    /// A backoff that is always the same.
     #[must_use]
-    pub const fn fixed(pause: Duration) -> Self {
-        RetryPolicy { first: pause, cap: pause, factor: 1.0, jitter: 0.0, attempts: None }
+    pub const fn fixed(backoff: Duration) -> Self {
+        RetryPolicy { first: backoff, cap: backoff, factor: 1.0, jitter: 0.0, attempts: None }
     }
 
-    /// Sets the factor from one pause to the next: 1 to 100.
+    /// Sets the factor from one backoff to the next: 1 to 100.
     #[must_use]
     pub const fn factor(mut self, factor: f64) -> Self {
         self.factor = factor;
         self
     }
 
-    /// Sets how much a pause varies at random: 0 for not at all, 1 for up to its whole length.
+    /// Sets how much a backoff varies at random: 0 for not at all, 1 for up to its whole length.
     #[must_use]
     pub const fn jitter(mut self, jitter: f64) -> Self {
         self.jitter = jitter;
@@ -94,8 +94,8 @@ impl RetryPolicy {
     /// Ends the wait with a timeout after this many attempts that found the lock held. There is no limit by default.
     ///
     /// **To limit the time, use the option [`wait`](crate::LockerBuilder::wait) instead.** A store that notifies
-    /// waiters ignores the pauses of this policy, so 10 attempts take over 80 s on Redis and PostgreSQL, even if their
-    /// pauses add up to 1.5 s. tasklock also makes no attempts while a task of the same process holds the lock.
+    /// waiters ignores the backoffs of this policy, so 10 attempts take over 80 s on Redis and PostgreSQL, even if their
+    /// backoffs add up to 1.5 s. tasklock also makes no attempts while a task of the same process holds the lock.
     #[must_use]
     pub const fn max_attempts(mut self, attempts: u32) -> Self {
         self.attempts = Some(attempts);
@@ -108,9 +108,9 @@ impl RetryPolicy {
 
     pub(crate) fn check(&self) -> Result<(), InvalidOption> {
         const LONGEST: Duration = Duration::from_secs(3600);
-        const PAUSE: &str = "a pause must be between 1 ms and 1 h, and the first must not exceed the cap";
+        const BACKOFF: &str = "a backoff must be between 1 ms and 1 h, and the first must not exceed the cap";
         if self.first < Duration::from_millis(1) || self.first > self.cap || self.cap > LONGEST {
-            return Err(InvalidOption::new("retry", (self.first, self.cap), PAUSE));
+            return Err(InvalidOption::new("retry", (self.first, self.cap), BACKOFF));
         }
         if !(1.0..=100.0).contains(&self.factor) {
             return Err(InvalidOption::new("retry factor", self.factor, "must be between 1 and 100"));
@@ -124,8 +124,8 @@ impl RetryPolicy {
         Ok(())
     }
 
-    /// The pause after this number of attempts.
-    pub(crate) fn pause(&self, attempts: u32) -> Duration {
+    /// The backoff after this number of attempts.
+    pub(crate) fn backoff(&self, attempts: u32) -> Duration {
         let growth = self.factor.powi(attempts.saturating_sub(1).min(1_000) as i32);
         let grown = (self.first.as_secs_f64() * growth).min(self.cap.as_secs_f64());
         // A seeded test computes its own jitter, because the crate `backoff` cannot be seeded.
@@ -172,15 +172,15 @@ mod tests {
     fn grows_to_its_cap_and_never_ends() {
         let policy =
             RetryPolicy::exponential(Duration::from_millis(10), Duration::from_millis(100)).jitter(0.0).factor(2.0);
-        let pauses: Vec<_> = (1..=6).map(|attempt| policy.pause(attempt).as_millis()).collect();
-        assert_eq!(pauses, [10, 20, 40, 80, 100, 100]);
-        assert_eq!(policy.pause(u32::MAX), Duration::from_millis(100));
+        let backoff: Vec<_> = (1..=6).map(|attempt| policy.backoff(attempt).as_millis()).collect();
+        assert_eq!(backoff, [10, 20, 40, 80, 100, 100]);
+        assert_eq!(policy.backoff(u32::MAX), Duration::from_millis(100));
     }
 
     #[test]
     fn jitter_spreads() {
         let policy = RetryPolicy::fixed(Duration::from_secs(1)).jitter(0.5);
-        let seen: std::collections::HashSet<_> = (0..50).map(|_| policy.pause(1)).collect();
+        let seen: std::collections::HashSet<_> = (0..50).map(|_| policy.backoff(1)).collect();
         assert!(seen.len() > 10);
         assert!(seen.iter().all(|p| (500..=1500).contains(&p.as_millis())));
     }

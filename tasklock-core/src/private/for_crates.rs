@@ -11,8 +11,8 @@ pub use crate::{
     error::lock_error::HIDDEN_ADDRESS,
     locker::builder::{apart_from_single_worker, start_offline},
     policy::{
+        backoff::Backoff,
         options::{DEFAULT_QUARANTINE, LONGEST_QUARANTINE, LONGEST_WAIT},
-        pauses::Pauses,
     },
     report::warning::{SETUP, warn},
     runtime::{

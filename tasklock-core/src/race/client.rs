@@ -105,7 +105,7 @@ impl Client {
                 return;
             }
             self.note(Err(error));
-            sleep(self.seat.contest.pause()).await;
+            sleep(self.seat.contest.interval()).await;
         }
     }
 

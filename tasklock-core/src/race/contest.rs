@@ -68,9 +68,9 @@ impl Contest {
         }
     }
 
-    /// The pause after each attempt. It limits the load on a production store, and the cost if the store bills per
+    /// The interval after each attempt. It limits the load on a production store, and the cost if the store bills per
     /// request.
-    pub(super) fn pause(self) -> Duration {
+    pub(super) fn interval(self) -> Duration {
         Duration::from_millis(if self.has_many_keys() { 250 } else { 50 })
     }
 

@@ -149,7 +149,7 @@ async fn compete(contest: Contest, clients: Vec<Client>, stop: CancellationToken
             number = i64::try_from(wall_micros()).unwrap_or(0).max(number + 1);
             round_for_the_value(&clients, number).await;
         }
-        sleep(contest.pause()).await;
+        sleep(contest.interval()).await;
     }
 }
 
@@ -188,7 +188,7 @@ async fn take_turns(client: &Client, stop: &CancellationToken) {
             None => {}
         }
         client.release(guards).await;
-        stop.run_until_cancelled(sleep(client.seat.vary(contest.pause()))).await;
+        stop.run_until_cancelled(sleep(client.seat.vary(contest.interval()))).await;
         turn += 1;
     }
 }

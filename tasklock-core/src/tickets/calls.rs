@@ -22,15 +22,15 @@ use crate::{
     },
     policy::{
         options::Ttl,
-        retry::{ERROR_PAUSES, RetryPolicy},
+        retry::{ERROR_BACKOFF, RetryPolicy},
         time_limits::QUERY_TIMEOUT,
     },
     runtime::{call_context::Priority, clock::Mono},
 };
 
-/// The pauses after a lost race. Without them, concurrent renewals of a ticket would collide again. Long pauses would
+/// The backoffs after a lost race. Without them, concurrent renewals of a ticket would collide again. Long backoffs would
 /// let these renewals starve a `resume`.
-const RACE_PAUSES: RetryPolicy = RetryPolicy::exponential(Duration::from_millis(1), Duration::from_millis(50));
+const RACE_BACKOFF: RetryPolicy = RetryPolicy::exponential(Duration::from_millis(1), Duration::from_millis(50));
 /// An operation gives up only after this many lost races, even if its `patience` has run out. Each lost race means that
 /// another operation has succeeded.
 const TOLERATED_LOST_RACES: u32 = 256;
@@ -131,7 +131,7 @@ impl Calls {
             );
             return Err(self.failure(BackendError::transient(text).into()));
         }
-        sleep(RACE_PAUSES.pause(self.lost_races)).await;
+        sleep(RACE_BACKOFF.backoff(self.lost_races)).await;
         Ok(())
     }
 
@@ -162,7 +162,7 @@ impl Calls {
             if is_impatient || !error.is_retryable() {
                 return Err(self.failure(error));
             }
-            sleep(ERROR_PAUSES.pause(failures)).await;
+            sleep(ERROR_BACKOFF.backoff(failures)).await;
         }
     }
 

@@ -10,7 +10,7 @@ use aws_sdk_dynamodb::types::{
 use super::DynamoLock;
 use crate::{error::DynamoError, layout};
 
-/// The pause between two checks whether the new table is ready.
+/// The interval between two checks whether the new table is ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// For some seconds, DynamoDB may answer that a new table does not exist. After this number of checks, a
 /// missing table is an error.

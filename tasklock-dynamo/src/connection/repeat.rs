@@ -6,7 +6,7 @@ use aws_sdk_dynamodb::config::{
     interceptors::InterceptorContext,
     retry::{ClassifyRetry, RetryAction},
 };
-use tasklock_core::__private::Pauses;
+use tasklock_core::__private::Backoff;
 
 const ATTEMPTS: u32 = 4;
 
@@ -15,13 +15,13 @@ pub(crate) async fn retry_if<T, E, F>(is_temporary: impl Fn(&E) -> bool, request
 where
     F: Future<Output = Result<T, E>>,
 {
-    let mut pauses = Pauses::new(Duration::from_millis(100), Duration::from_secs(1));
+    let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
     for _ in 1..ATTEMPTS {
         match request().await {
             Err(error) if is_temporary(&error) => {}
             reply => return reply,
         }
-        pauses.wait().await;
+        backoff.wait().await;
     }
     request().await
 }

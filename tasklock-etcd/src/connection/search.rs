@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tasklock_connect::first_success;
-use tasklock_core::__private::Pauses;
+use tasklock_core::__private::Backoff;
 use tokio::{
     sync::{Mutex, Notify, watch},
     time::{sleep, timeout},
@@ -23,8 +23,8 @@ use crate::{
 const HEAD_START: Duration = Duration::from_millis(250);
 /// A watch on a silent member looks like a key that does not change. So the member is tested at this interval.
 const WATCH_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The first and the longest pause after a search without success.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+/// The first and the longest backoff after a search without success.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
 pub(super) type SearchResult = Result<Arc<Link>, Failure>;
 
@@ -36,7 +36,7 @@ pub(super) async fn maintain_link(
     search_trigger: Arc<Notify>,
     search_result: watch::Sender<SearchResult>,
 ) {
-    let mut pauses = Pauses::new(PAUSES.0, PAUSES.1);
+    let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
     loop {
         while timeout(WATCH_CHECK_INTERVAL, search_trigger.notified()).await.is_err() && !link.is_watched() {}
         let result = search(&config, Some(&link)).await;
@@ -47,13 +47,13 @@ pub(super) async fn maintain_link(
             Ok(next) => {
                 link = next;
                 let _ = search_result.send_replace(Ok(link.clone()));
-                pauses.reset();
+                backoff.reset();
             }
             Err(failure) => {
                 // The address has worked before. The server may have changed a password or a certificate before this
                 // client.
                 let _ = search_result.send_replace(Err(failure.into_kind(Kind::Refused)));
-                pauses.wait().await;
+                backoff.wait().await;
             }
         }
     }
@@ -68,11 +68,11 @@ pub(super) async fn search(config: &Arc<EtcdConfig>, last: Option<&Arc<Link>>) -
     let new = (first..first + count).map(|index| (index % count, None));
     let candidates: Vec<_> = open.map(|link| (link.endpoint.index, Some(link))).into_iter().chain(new).collect();
     let logins = &Mutex::new(());
-    let attempt = |number: usize, pause| {
+    let attempt = |number: usize, backoff| {
         let (index, open) = candidates[number];
         async move {
-            if let Some(pause) = pause {
-                sleep(pause).await;
+            if let Some(backoff) = backoff {
+                sleep(backoff).await;
             }
             (number, try_candidate(config, index, open, logins).await)
         }

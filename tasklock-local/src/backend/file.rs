@@ -22,7 +22,7 @@ use crate::{
     config::LocalConfig,
     connection::Directory,
     error::LocalError,
-    protocol::{CONFLICT_PAUSE, list},
+    protocol::{CONFLICT_BACKOFF, list},
 };
 
 /// How often an acquisition is tried while it conflicts with other processes. All tries take about half a second.
@@ -115,7 +115,7 @@ impl AsyncLock for FileLock {
         for _ in 0..MAX_CONFLICTS {
             match self.store.try_acquire(request)? {
                 Some(reply) => return Ok(reply),
-                None => tokio::time::sleep(CONFLICT_PAUSE).await,
+                None => tokio::time::sleep(CONFLICT_BACKOFF).await,
             }
         }
         Ok(conflict_reply())
@@ -180,7 +180,7 @@ async fn repeat_until_done<T>(step: impl Fn() -> StepResult<Option<T>>) -> StepR
     loop {
         match step()? {
             Some(result) => return Ok(result),
-            None => tokio::time::sleep(CONFLICT_PAUSE).await,
+            None => tokio::time::sleep(CONFLICT_BACKOFF).await,
         }
     }
 }

@@ -13,7 +13,7 @@ use tasklock_core::{
 
 use super::{
     file::{self, FileLock},
-    store::{POLL_PAUSE, Store},
+    store::{POLL_INTERVAL, Store},
 };
 use crate::{
     config::LocalConfig,
@@ -113,7 +113,7 @@ impl AsyncLock for SocketLock {
             WaitMethod::Notification(socket, lease_id) => wait_for_release(&socket, lease_id).await,
             // The last attempt saw a holder that notifies, so core would try again only after 1 s. But the present
             // holder does not notify.
-            WaitMethod::Poll => tokio::time::sleep(POLL_PAUSE).await,
+            WaitMethod::Poll => tokio::time::sleep(POLL_INTERVAL).await,
         }
         Ok(WaitReply::Retry)
     }

@@ -26,16 +26,16 @@ use crate::{
     error::LocalError,
     layout::{Content, Role},
     protocol::{
-        Attempt, CONFLICT_PAUSE, Lease, Leases, Locks, MAX_REMOVED, Notifier, TokenClock, WaitMethod, announce_break,
+        Attempt, CONFLICT_BACKOFF, Lease, Leases, Locks, MAX_REMOVED, Notifier, TokenClock, WaitMethod, announce_break,
         sweep,
     },
 };
 
-/// The longest pause between two tries of a waiter that the holder does not notify.
-pub(crate) const POLL_PAUSE: Duration = Duration::from_millis(100);
-/// The longest pause between two tries of a waiter that the holder notifies. A holder that hangs notifies no waiter,
+/// The longest interval between two tries of a waiter that the holder does not notify.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The longest interval between two tries of a waiter that the holder notifies. A holder that hangs notifies no waiter,
 /// even after an operator has broken its lock.
-const NOTIFIED_PAUSE: Duration = Duration::from_secs(1);
+const NOTIFIED_INTERVAL: Duration = Duration::from_secs(1);
 const SHARDS: usize = 16;
 
 /// The locks in a directory, and the leases of this process.
@@ -217,8 +217,8 @@ impl Store {
     fn busy(&self, content: &Content, holder: Holder) -> Busy {
         let holder_notifies =
             content.holder().is_some_and(|holder| holder.role == Role::Writer && holder.socket.is_some());
-        let pause = if self.notifier.is_some() && holder_notifies { NOTIFIED_PAUSE } else { POLL_PAUSE };
-        Busy::new(Some(Arc::new(holder)), Some(pause))
+        let interval = if self.notifier.is_some() && holder_notifies { NOTIFIED_INTERVAL } else { POLL_INTERVAL };
+        Busy::new(Some(Arc::new(holder)), Some(interval))
     }
 
     fn lock_shard(&self, lease_id: LeaseId) -> MutexGuard<'_, HashMap<LeaseId, Lease>> {
@@ -306,7 +306,7 @@ impl Drop for KeepSpares<'_> {
 }
 
 pub(crate) fn conflict_reply() -> AcquireReply {
-    AcquireReply::Busy(Busy::new(None, Some(CONFLICT_PAUSE)))
+    AcquireReply::Busy(Busy::new(None, Some(CONFLICT_BACKOFF)))
 }
 
 fn grant(lease: &Lease) -> Grant {

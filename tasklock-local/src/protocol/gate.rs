@@ -9,8 +9,8 @@ use std::{
 
 use crate::{connection::LockFile, error::LocalError, layout::Value};
 
-/// The pause before a step is repeated that conflicts with another process. The other process needs only microseconds.
-pub(crate) const CONFLICT_PAUSE: Duration = Duration::from_millis(1);
+/// The backoff before a step is repeated that conflicts with another process. The other process needs only microseconds.
+pub(crate) const CONFLICT_BACKOFF: Duration = Duration::from_millis(1);
 
 /// A guard for the gate of a key. One process at a time holds the gate, for microseconds. If that process dies, the
 /// gate is released.

@@ -38,11 +38,11 @@ const MAX_PATH: usize = if cfg!(any(target_os = "linux", target_os = "android"))
 /// The length of the queue for new connections. The system may allow fewer. Further processes get an error, and connect
 /// again.
 const BACKLOG: u32 = 4096;
-/// The pause of a waiter that cannot connect to the holder, before it tries to acquire the lock again. Such a holder is
+/// The backoff of a waiter that cannot connect to the holder, before it tries to acquire the lock again. Such a holder is
 /// about to die, or has too many waiters.
-const UNREACHABLE_PAUSE: Duration = Duration::from_millis(10);
-/// The pause after a connection could not be accepted. In most cases, the process has too many open files.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const UNREACHABLE_BACKOFF: Duration = Duration::from_millis(10);
+/// The backoff after a connection could not be accepted. In most cases, the process has too many open files.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// This message in place of a lease ID says that a lock was broken.
 const BREAK: [u8; 16] = [0; 16];
@@ -172,7 +172,7 @@ pub(crate) async fn wait_for_release(socket: &Path, lease_id: LeaseId) {
     match connect.await {
         // A read error also means that the connection has ended.
         Ok(mut stream) => drop(stream.read(&mut [0]).await),
-        Err(_) => tokio::time::sleep(UNREACHABLE_PAUSE).await,
+        Err(_) => tokio::time::sleep(UNREACHABLE_BACKOFF).await,
     }
 }
 
@@ -206,7 +206,7 @@ async fn serve(listener: UnixListener, waiters: Arc<Waiters>, leases: Weak<dyn L
                 if !std::mem::replace(&mut is_failing, true) {
                     tracing::warn!(target: "tasklock", backend = "socket", "cannot accept connections from waiters: {error}");
                 }
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
     }

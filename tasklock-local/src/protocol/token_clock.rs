@@ -10,7 +10,7 @@ use std::{fs, hint, sync::Mutex, thread};
 use rustix::time::{ClockId, clock_gettime};
 use tasklock_core::{__private::lock, FencingToken, backend::wall_micros};
 
-use super::gate::CONFLICT_PAUSE;
+use super::gate::CONFLICT_BACKOFF;
 use crate::{
     connection::{Directory, LockFile},
     error::LocalError,
@@ -53,7 +53,7 @@ impl TokenClock {
             {
                 return Ok(TokenClock { start: start.get(), file: Mutex::new(Some(file)), keeps_file });
             }
-            thread::sleep(CONFLICT_PAUSE);
+            thread::sleep(CONFLICT_BACKOFF);
         }
         Err(LocalError::Replaced { path })
     }

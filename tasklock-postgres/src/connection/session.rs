@@ -28,7 +28,7 @@ use crate::{
 /// The most statements of a connection that are cancelled. If commits hang, each one needs a cancellation of its own.
 const MAX_CANCELLED_STATEMENTS: usize = 16;
 /// The time that the server gets to finish a statement, before the next cancellation.
-const CANCEL_PAUSE: Duration = Duration::from_millis(100);
+const CANCEL_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest time for the request that cancels a statement.
 const CANCEL_LIMIT: Duration = Duration::from_secs(60);
 /// The function of the server that warns if a commit has stopped waiting for its standby.
@@ -98,7 +98,7 @@ impl Session {
             let cancel_the_rest = async {
                 let _ = unused.await;
                 for _ in 0..2 * (counts.unanswered.load(Ordering::Acquire).min(MAX_CANCELLED_STATEMENTS) + 1) {
-                    sleep(CANCEL_PAUSE).await;
+                    sleep(CANCEL_INTERVAL).await;
                     // A task of its own, because pgbouncer 1.18 crashes if the request's connection closes early.
                     let request = dialer.runtime().spawn(timeout(CANCEL_LIMIT, cancel()));
                     if !matches!(timeout(dialer.timeout(), request).await, Ok(Ok(Ok(true)))) {

@@ -19,7 +19,7 @@ use crate::{
 /// The longest time for one request, unless the core knows that the store is slow.
 const REQUEST_LIMIT: Duration = Duration::from_secs(10);
 /// The least time between two calls of [`RecordStore::time`], once one of them has succeeded.
-const TIME_PAUSE: Duration = Duration::from_secs(60);
+const TIME_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct Client<S> {
     pub(super) store: S,
@@ -49,7 +49,7 @@ impl<S: RecordStore> Client<S> {
             return Ok(true);
         }
         let last = *lock(&self.time_requested);
-        if last.is_none_or(|(requested, _)| now.since(requested) >= TIME_PAUSE) {
+        if last.is_none_or(|(requested, _)| now.since(requested) >= TIME_INTERVAL) {
             // If this request hangs, the next renewal goes on with the old reading.
             *lock(&self.time_requested) = last.map(|(_, has_time)| (now, has_time));
             match self.send(async { self.store.time().await.map(|time| Reply::new(time.is_some(), time)) }).await {

@@ -55,8 +55,8 @@ impl Conflicts {
         self.spurious > 0
     }
 
-    /// Returns a random pause, which grows with the conflicts and with the time of a write.
-    pub(super) fn pause(&self, round_trip: Duration) -> Duration {
+    /// Returns a random backoff, which grows with the conflicts and with the time of a write.
+    pub(super) fn backoff(&self, round_trip: Duration) -> Duration {
         (round_trip * (1 << self.count.min(8))).min(MAX_BACKOFF).mul_f64(fastrand::f64())
     }
 }

@@ -23,7 +23,7 @@ use crate::{
 /// The time between two sweeps. A long-running client first tries to sweep after 10 to 20 % of this time.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 /// After a sweep that has failed or was cut off, the next one may begin after this time.
-const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(60);
+const BACKOFF_AFTER_FAILURE: Duration = Duration::from_secs(60);
 /// The time limit for the sweep at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The deletions that are under way at once.
@@ -72,7 +72,7 @@ impl<S: RecordStore> Writer<S> {
                 Ok(draft.change_value(&change))
             })
         };
-        if self.client.now().is_store_time && mark(When::Absent, PAUSE_AFTER_FAILURE).await? {
+        if self.client.now().is_store_time && mark(When::Absent, BACKOFF_AFTER_FAILURE).await? {
             self.sweep().await?;
             mark(When::Always, SWEEP_INTERVAL).await?;
         }

@@ -11,10 +11,10 @@ use tokio::time::sleep;
 use super::{slots::Slot, writer::Writer};
 use crate::{protocol::Draft, store::RecordStore};
 
-/// The shortest pause between two polls, for each position in the queue.
+/// The shortest interval between two polls, for each position in the queue.
 const POLL_STEP: Duration = Duration::from_millis(25);
-/// The longest pause between two polls. A waiter must poll several times before its provisional grant expires.
-const MAX_POLL_PAUSE: Duration = Duration::from_secs(1);
+/// The longest interval between two polls. A waiter must poll several times before its provisional grant expires.
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After the store has refused a watch, waiters poll for this time.
 const WATCH_RETRY_DELAY: Duration = Duration::from_secs(600);
 
@@ -31,8 +31,8 @@ impl Waiting {
             if self.may_watch(writer.client.mono()) {
                 self.watch(writer, &slot).await;
             }
-            let pause = busy(writer, &slot, request).map(|busy| poll_pause(writer, &slot, &busy));
-            sleep(pause.unwrap_or_default().min(MAX_POLL_PAUSE)).await;
+            let interval = busy(writer, &slot, request).map(|busy| poll_interval(writer, &slot, &busy));
+            sleep(interval.unwrap_or_default().min(MAX_POLL_INTERVAL)).await;
         };
         tokio::select! {
             biased;
@@ -89,10 +89,10 @@ fn busy<S: RecordStore>(writer: &Writer<S>, slot: &Slot<S::Version>, request: &R
     }
 }
 
-/// Returns the pause before a waiter's next poll. The first waiter polls most often, and the pause grows the longer one
+/// Returns the interval before a waiter's next poll. The first waiter polls most often, and the interval grows the longer one
 /// holder keeps the lock.
-pub(super) fn poll_pause<S: RecordStore>(writer: &Writer<S>, slot: &Slot<S::Version>, busy: &Busy) -> Duration {
+pub(super) fn poll_interval<S: RecordStore>(writer: &Writer<S>, slot: &Slot<S::Version>, busy: &Busy) -> Duration {
     let unchanged = slot.known.borrow().observations.since_last_grant(writer.client.mono());
-    let pause = busy.position.map(|position| (POLL_STEP * (position + 1)).max(unchanged / 4).min(MAX_POLL_PAUSE));
-    pause.into_iter().chain(busy.retry_in).min().unwrap_or(Duration::MAX)
+    let interval = busy.position.map(|position| (POLL_STEP * (position + 1)).max(unchanged / 4).min(MAX_POLL_INTERVAL));
+    interval.into_iter().chain(busy.retry_in).min().unwrap_or(Duration::MAX)
 }

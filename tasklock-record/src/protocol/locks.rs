@@ -11,7 +11,7 @@ use tasklock_core::{
     inspect::{Holder, LockState},
 };
 
-use super::{draft::Draft, queue::ATTEMPT_PAUSE};
+use super::{draft::Draft, queue::ATTEMPT_INTERVAL};
 use crate::record::{Id, Kind, Lease, Process, Sharing, Waiter, micros};
 
 /// How long a record must be unused before the sweep deletes it. This exceeds the lifetime of any request, and any
@@ -148,7 +148,7 @@ impl Draft<'_> {
         let left = first.and_then(|lease| self.time_left(lease));
         // Only an attempt writes the heartbeat that keeps a waiter in the queue.
         let mut busy =
-            Busy::new(holder, if position.is_some() { left.map(|left| left.min(ATTEMPT_PAUSE)) } else { left });
+            Busy::new(holder, if position.is_some() { left.map(|left| left.min(ATTEMPT_INTERVAL)) } else { left });
         busy.position = position.and_then(|position| u32::try_from(position).ok());
         busy
     }

@@ -10,7 +10,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval between a waiter's heartbeats. It is long, because each write can conflict with a renewal.
 const WAITER_HEARTBEAT: Duration = Duration::from_secs(60);
 /// The longest time between two attempts of a waiter.
-pub(super) const ATTEMPT_PAUSE: Duration = Duration::from_secs(30);
+pub(super) const ATTEMPT_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a waiter stays in the queue without a heartbeat. Without this limit, killed waiters would pile up behind a
 /// leader, and each would delay its successor by `CONFIRM_TIMEOUT`.
 const WAITER_TIMEOUT: Duration = Duration::from_secs(180);

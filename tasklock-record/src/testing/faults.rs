@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{backend::RecordLock, options::RecordOptions, record::Record, store::RecordStore};
 
-const PAUSE: Duration = Duration::from_millis(100);
+const BACKOFF: Duration = Duration::from_millis(100);
 
 pub(super) async fn a_lost_reply_costs_no_lock<S: RecordStore>(make: &impl AsyncFn() -> S, key: &str) {
     let lock = client(make).await;
@@ -69,7 +69,7 @@ pub(super) async fn a_new_client_replaces_a_dead_holder_at_first_sight<S: Record
     let watch = Stopwatch::start();
     try_acquire_token(&lock, &dead).await.expect("a free key");
     while try_acquire_token(&client(make).await, &next).await.is_none() {
-        sleep(PAUSE).await;
+        sleep(BACKOFF).await;
     }
     assert!(watch.elapsed() >= ttl, "by the store's time, a lease has ended early, {watch}");
     lock.release(&Claim::of(&next)).await.expect("a release");

@@ -41,9 +41,9 @@
 //! 7. **Quarantine.** A node may have lost votes if its boot mark is missing or has another `run_id`. It then votes
 //!    again after `max_ttl`, and its counters start at its clock. Until then, it cannot say whether a released lease
 //!    had its vote.
-//! 8. **Wait.** Waiters poll, with growing pauses. A release notifies the longest waiter, and the node reserves its
+//! 8. **Wait.** Waiters poll, with growing backoffs. A release notifies the longest waiter, and the node reserves its
 //!    vote for that waiter. Therefore no client can keep a lock by acquiring it again and again. The waiter polls when
-//!    a majority has notified it, or 20 ms after the first node. After split votes, the pauses are short and random.
+//!    a majority has notified it, or 20 ms after the first node. After split votes, the backoffs are short and random.
 //! 9. **Revoke.** Each node ends its vote and then publishes lease ID and ballot to all clients. The holder loses its
 //!    lease when a majority has published them, or at the next renewal.
 //!

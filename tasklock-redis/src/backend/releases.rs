@@ -40,8 +40,8 @@ use crate::{
     protocol::step::LockAnswer,
 };
 
-/// The pause before retrying a failed sweep. A new master may reject releases at first.
-const PAUSE: Duration = Duration::from_millis(500);
+/// The backoff before retrying a failed sweep. A new master may reject releases at first.
+const BACKOFF: Duration = Duration::from_millis(500);
 
 /// Targets to sweep, each with the time when its leases would have expired.
 type Targets = Vec<(SweepTarget, Mono)>;
@@ -155,7 +155,7 @@ impl Releases {
                 }
             }
             if has_failed {
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(BACKOFF).await;
             }
         }
     }

@@ -9,7 +9,7 @@ use std::{future::pending, slice, time::Duration};
 
 use redis::{Cmd, Value};
 use tasklock_core::{
-    __private::Pauses,
+    __private::Backoff,
     backend::{LeaseId, StepResult},
 };
 use tokio::time::sleep;
@@ -28,9 +28,9 @@ use crate::{
 };
 
 /// The time from a failed write to the first probe.
-const FIRST_PAUSE: Duration = Duration::from_secs(3);
-/// The pauses between two probes.
-const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
+const FIRST_BACKOFF: Duration = Duration::from_secs(3);
+/// The backoffs between two probes.
+const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
 /// The ttl of the probe key. Only the success of the write matters, so the key expires at once.
 const PROBE_MS: u32 = 1;
 
@@ -60,15 +60,15 @@ pub(super) async fn appears(server: &Server, session: &Session) -> String {
     let Some(endpoint) = server.single_endpoint() else { return pending().await };
     loop {
         session.failed_write.notified().await;
-        sleep(FIRST_PAUSE).await;
+        sleep(FIRST_BACKOFF).await;
         let Some(key) = session.probe_key.get() else { continue };
-        let mut pauses = Pauses::new(PAUSES.0, PAUSES.1);
+        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
         while !can_write_here(session, key).await {
             // This master is probed again, because its missing replica may return at any moment.
             if can_write_anew(endpoint, server.replicas, key).await && !can_write_here(session, key).await {
                 return "this master lacks replicas, and the address leads to another one".to_owned();
             }
-            pauses.wait().await;
+            backoff.wait().await;
         }
     }
 }

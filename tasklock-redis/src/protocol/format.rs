@@ -23,7 +23,7 @@ use crate::{
 /// The key prefix that a locker uses by default.
 pub(crate) const DEFAULT_PREFIX: &str = "tasklock";
 /// Time until the next attempt to read a marker that was [`Reading::Unreachable`].
-const PAUSE: Duration = Duration::from_secs(60);
+const BACKOFF: Duration = Duration::from_secs(60);
 
 /// The result of reading the marker of a later format.
 #[derive(Debug)]
@@ -97,7 +97,7 @@ impl FormatCheck {
             Some(due) if *due == Mono::NEVER || *due > self.clock.now() => false,
             Some(due) => {
                 // Postpone the next check now, so that only this step waits for a master that may still be down.
-                *due = self.clock.now().after(PAUSE);
+                *due = self.clock.now().after(BACKOFF);
                 true
             }
         }
@@ -110,7 +110,7 @@ impl FormatCheck {
                 self.forbidden().insert(prefix.to_owned());
                 (Mono::NEVER, Some(with_rule(error, prefix)))
             }
-            Reading::Unreachable(error) => (self.clock.now().after(PAUSE), Some(error)),
+            Reading::Unreachable(error) => (self.clock.now().after(BACKOFF), Some(error)),
             Reading::Present => {
                 self.due().remove(prefix);
                 return Err(BackendError::later_format(format!(
@@ -176,16 +176,16 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn an_unreachable_marker_is_read_again_after_a_pause() {
+    async fn an_unreachable_marker_is_read_again_after_a_backoff() {
         let check = FormatCheck::new(Clock::current());
         let key = Key::new("job").expect("a key");
         let step = async |reading| check.before_step(&key, |_| ready(Ok(reading))).await.is_ok();
         assert!(step(Reading::Unreachable(BackendError::transient("down"))).await);
-        assert!(step(Reading::Present).await, "the marker was read during the pause");
-        tokio::time::sleep(PAUSE).await;
+        assert!(step(Reading::Present).await, "the marker was read during the backoff");
+        tokio::time::sleep(BACKOFF).await;
         assert!(!step(Reading::Present).await && !step(Reading::Present).await);
         assert!(step(Reading::Absent).await);
-        tokio::time::sleep(PAUSE * 2).await;
+        tokio::time::sleep(BACKOFF * 2).await;
         assert!(step(Reading::Present).await, "the marker was read again");
     }
 }

@@ -10,8 +10,8 @@ use futures_util::future::{Either, select};
 use tasklock_core::backend::{Applied, BackendError, StepResult};
 use tokio::time::timeout;
 
-/// The pause after a failed copy. Some services accept one write a second for each object.
-const PAUSE: Duration = super::THROTTLE_PAUSE;
+/// The backoff after a failed copy. Some services accept one write a second for each object.
+const BACKOFF: Duration = super::THROTTLE_BACKOFF;
 
 /// Returns the first reply to `first` or to a copy. Sends one copy at a time, while `first` is unanswered and no copy
 /// has failed permanently.
@@ -31,9 +31,9 @@ where
             }
             Either::Right((Err(error), _)) => error,
         };
-        let pause = if error.is_retryable() { PAUSE } else { Duration::MAX };
+        let backoff = if error.is_retryable() { BACKOFF } else { Duration::MAX };
         failed_copies = Some(worse(error, failed_copies));
-        if let Ok(reply) = timeout(pause, &mut first).await {
+        if let Ok(reply) = timeout(backoff, &mut first).await {
             return reply.map_err(|error| worse(error, failed_copies));
         }
     }

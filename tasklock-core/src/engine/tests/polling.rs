@@ -39,22 +39,22 @@ fn other_processes_poll_first_after_a_second() {
 }
 
 #[test]
-fn pauses_are_shorter_while_the_holders_change() {
-    let pause_after = |holder: fn(u64) -> u64| {
+fn backoffs_are_shorter_while_the_holders_change() {
+    let backoff_after = |holder: fn(u64) -> u64| {
         let mut process = process();
         let mut effects = process.acquire(1);
         for attempt in 0..20 {
             process.answer(&call(&effects), busy(holder(attempt)));
-            let pause = process.state.wake_at().since(process.now);
-            effects = process.wake_after(pause);
+            let backoff = process.state.wake_at().since(process.now);
+            effects = process.wake_after(backoff);
             if attempt == 19 {
-                return pause;
+                return backoff;
             }
         }
         Duration::ZERO
     };
-    assert_eq!(pause_after(|_| 7), S(1));
-    assert!(pause_after(|attempt| attempt) < MS(300));
+    assert_eq!(backoff_after(|_| 7), S(1));
+    assert!(backoff_after(|attempt| attempt) < MS(300));
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_short_wait_for_a_held_lock_times_out_while_an_attempt_is_under_way() {
 }
 
 #[test]
-fn a_long_pause_between_polls_is_not_shortened() {
+fn a_long_backoff_between_polls_is_not_shortened() {
     let mut process = process();
     let waiter = process.waiter_with(1, |options| options.retry = crate::policy::retry::RetryPolicy::fixed(S(600)));
     let attempt = call(&process.step(Input::Acquire(waiter)));

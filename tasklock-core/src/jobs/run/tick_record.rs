@@ -67,7 +67,7 @@ impl Run<'_> {
                 Ok(known) => return Ok(known),
                 Err(error) => {
                     self.warn_of_outage(&error, since);
-                    retries.pause_or_fail(error).await?;
+                    retries.back_off_or_fail(error).await?;
                 }
             }
         }

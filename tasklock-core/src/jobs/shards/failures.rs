@@ -16,7 +16,7 @@ use crate::jobs::term::BETWEEN_TERMS;
 
 /// After this many consecutive failures, the shard should move to another instance.
 const FAILURE_THRESHOLD: u32 = 3;
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const LONGEST_RESTART_BACKOFF: Duration = Duration::from_secs(60);
 /// Work that runs for this time has recovered.
 const RECOVERY_TIME: Duration = Duration::from_secs(60);
 /// After this time, an instance with failing work tries one more shard. The time doubles with each trial that fails.
@@ -53,17 +53,17 @@ impl Streak {
         self.running_since = Some(now);
     }
 
-    /// Records a success. Returns the pause before the restart.
+    /// Records a success. Returns the backoff before the restart.
     pub(super) fn succeed(&mut self) -> Duration {
         *self = Streak { failures: 0, running_since: None };
         BETWEEN_TERMS
     }
 
-    /// Records a failure. Returns the pause before the restart.
+    /// Records a failure. Returns the backoff before the restart.
     pub(super) fn fail(&mut self, now: Instant) -> Duration {
         let earlier = self.failures(now);
         *self = Streak { failures: earlier.saturating_add(1), running_since: None };
-        BETWEEN_TERMS.saturating_mul(2u32.saturating_pow(earlier)).min(LONGEST_PAUSE)
+        BETWEEN_TERMS.saturating_mul(2u32.saturating_pow(earlier)).min(LONGEST_RESTART_BACKOFF)
     }
 
     /// The work was cancelled, which is neither a success nor a failure.

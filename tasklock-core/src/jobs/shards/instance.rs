@@ -123,7 +123,7 @@ where
                 Err(error) if retries.allows(&error) => self.vacancies.forget_times(),
                 Err(error) => return error,
             }
-            next_round = Instant::now() + self.pause();
+            next_round = Instant::now() + self.interval();
         }
     }
 
@@ -302,7 +302,7 @@ where
     }
 
     /// Returns the time until the next round.
-    fn pause(&self) -> Duration {
+    fn interval(&self) -> Duration {
         let last_gain = self.shortage.and_then(|shortage| shortage.last_gain);
         let expects_more = last_gain.is_some_and(|gain| gain.elapsed() < self.round);
         if expects_more || self.vacancies.has_offers() { self.round / REBALANCE_SPEEDUP } else { self.round }

@@ -1,6 +1,6 @@
 //! [`Owned`]: the shards of this instance, each with its task.
 //!
-//! A task runs the work once, pauses, and releases the lock. The instance then tries the lock again at once, for a new
+//! A task runs the work once, backs off, and releases the lock. The instance then tries the lock again at once, for a new
 //! token. So the shard is free only for a moment, and other instances do not treat it as abandoned.
 
 use std::{
@@ -113,7 +113,7 @@ where
         };
         let task = async move {
             let options = run.settings.lock.body_options();
-            let was_held = running::run(guard.into(), options, |_: Lease| run.work_and_pause(work, shown)).await;
+            let was_held = running::run(guard.into(), options, |_: Lease| run.work_and_back_off(work, shown)).await;
             lock(&run.streak).interrupt(Instant::now());
             // After a loss, delay the restart, so that an operator who broke the lock has time to take it.
             let delay = if matches!(was_held, Ok(true)) { Duration::ZERO } else { BETWEEN_TERMS };
@@ -168,8 +168,8 @@ where
 }
 
 impl ShardRun {
-    /// Runs the work once, and then pauses before its restart. Returns whether the lock is still held.
-    async fn work_and_pause(&self, work: Pin<Box<impl Future<Output = WorkResult>>>, shown: Shown) -> bool {
+    /// Runs the work once, and then backs off before its restart. Returns whether the lock is still held.
+    async fn work_and_back_off(&self, work: Pin<Box<impl Future<Output = WorkResult>>>, shown: Shown) -> bool {
         let mut shown = Some(shown);
         let mut result = None;
         let work = self.instant_ends.watch(&self.settings.lock, work, Result::is_ok);
@@ -181,9 +181,9 @@ impl ShardRun {
         // Stops the tasks that the work has spawned.
         self.shard.end.cancel();
         if let Some(result) = result.filter(|_| !was_told_to_end) {
-            let pause = self.record(result);
+            let backoff = self.record(result);
             select! {
-                () = sleep(pause) => {}
+                () = sleep(backoff) => {}
                 () = self.stop.cancelled() => {}
                 _ = self.shard.ended() => {}
             }
@@ -191,14 +191,14 @@ impl ShardRun {
         self.shard.is_held()
     }
 
-    /// Records the result of the work, and reports a failure. Returns the pause before the restart.
+    /// Records the result of the work, and reports a failure. Returns the backoff before the restart.
     fn record(&self, result: WorkResult) -> Duration {
         let Err(error) = result else { return lock(&self.streak).succeed() };
-        let pause = lock(&self.streak).fail(Instant::now());
+        let backoff = lock(&self.streak).fail(Instant::now());
         let index = self.shard.index;
         self.settings.observe(|key| Observed::ShardFailed { key, index });
-        self.settings.warn(format!("shard {index} has failed; restarting it in {:?}: {error}", rounded(pause)));
-        pause
+        self.settings.warn(format!("shard {index} has failed; restarting it in {:?}: {error}", rounded(backoff)));
+        backoff
     }
 }
 

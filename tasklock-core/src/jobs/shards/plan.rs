@@ -66,7 +66,7 @@ pub(super) enum State {
     Working,
     /// The work has failed once or twice, or has not yet shown that it works again on this instance.
     Doubtful,
-    /// The work keeps failing, and pauses now.
+    /// The work keeps failing, and backs off now.
     Failing,
     /// The work kept failing, and runs now. It is not interrupted, because the cause may have gone.
     Retrying,

@@ -9,7 +9,7 @@
 //! 2. The searcher builds a [`graph`] from that table, starting at the new waits. The last wait of a cycle within one
 //!    process finds the cycle at once.
 //! 3. If the graph reaches a lock that this process does not hold, a [`search`] at the store follows. It reads the
-//!    edges of other processes from [`values`], and writes its own. The [`schedule`] repeats that with growing pauses.
+//!    edges of other processes from [`values`], and writes its own. The [`schedule`] repeats that with growing intervals.
 //! 4. A locker with many edges writes only those that another process needs. The [`board`] names them.
 //! 5. A value may be old, so a cycle from the store is only a [`Suspicion`](suspicion::Suspicion) until its counters
 //!    have risen.

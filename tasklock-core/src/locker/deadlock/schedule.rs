@@ -1,7 +1,7 @@
 //! [`WaitSchedule`]: the long waits of one locker, and when each of them is searched next.
 //!
-//! A new wait is due at once. Its pauses then grow by half, from 1 s to 15 s. All waits with the longest pause are due
-//! together, so they share one search. A wait in a cycle that awaits its proof has the shortest pause.
+//! A new wait is due at once. Its intervals then grow by half, from 1 s to 15 s. All waits with the longest interval are due
+//! together, so they share one search. A wait in a cycle that awaits its proof has the shortest interval.
 //!
 //! One search covers a limited number of wanted keys. Waits with an edge at the store go first, because another process
 //! may need their counters. While a cycle awaits its proof (see `Suspicion`), searches are small, so that other waits
@@ -18,13 +18,13 @@ use tokio::time::Instant;
 use super::{suspicion::Suspicion, values, waits::BodyWait};
 use crate::model::lease_id::LeaseId;
 
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
-const SHORTEST_PAUSE: Duration = Duration::from_millis(500);
-const LONGEST_PAUSE: Duration = Duration::from_secs(15);
+const FIRST_INTERVAL: Duration = Duration::from_secs(1);
+const SHORTEST_INTERVAL: Duration = Duration::from_millis(500);
+const LONGEST_INTERVAL: Duration = Duration::from_secs(15);
 /// How long a value stays at the store after the next search is due.
 const MARGIN: Duration = Duration::from_secs(10);
 /// A value with this lifetime lasts until the next search of any wait.
-pub(super) const LONGEST_KEEP: Duration = LONGEST_PAUSE.saturating_add(MARGIN);
+pub(super) const LONGEST_KEEP: Duration = LONGEST_INTERVAL.saturating_add(MARGIN);
 /// The most wanted keys from which one search starts.
 const MAX_WANTED: usize = 2_048;
 const MAX_WANTED_DURING_PROOF: usize = 128;
@@ -41,7 +41,7 @@ pub(super) struct WaitSchedule {
     next_search: Option<Instant>,
     /// A locker with many edges makes no search before this time, so that each search serves many waits.
     rests_until: Instant,
-    /// When the waits with the longest pause are due.
+    /// When the waits with the longest interval are due.
     common_search: Instant,
 }
 
@@ -50,8 +50,8 @@ pub(super) struct ScheduledWait {
     /// The number of edges that the wait could write.
     edges: usize,
     due: Instant,
-    /// The pause after the next search.
-    pause: Duration,
+    /// The interval after the next search.
+    interval: Duration,
     pub(super) suspicion: Suspicion,
     /// False if the store has no short-lived values, or has rejected them.
     pub(super) uses_store: bool,
@@ -74,7 +74,8 @@ impl WaitSchedule {
         let due = Instant::now();
         let edges = wait.own_keepers().map(|keeper| keeper.size()).sum();
         let uses_store = values::exist_at(&wait.locker);
-        let entry = ScheduledWait { wait, edges, due, pause: FIRST_PAUSE, suspicion: Suspicion::default(), uses_store };
+        let entry =
+            ScheduledWait { wait, edges, due, interval: FIRST_INTERVAL, suspicion: Suspicion::default(), uses_store };
         self.entries.insert(entry.wait.id, entry);
         self.edges += edges;
         self.next_search = Some(self.next_search.map_or(due, |next| next.min(due)));
@@ -99,7 +100,7 @@ impl WaitSchedule {
 
     /// Returns how long the store has to keep an edge of this wait.
     pub(super) fn keep(&self, wait: LeaseId) -> Duration {
-        self.entries.get(&wait).map_or(FIRST_PAUSE, |entry| entry.pause) + MARGIN
+        self.entries.get(&wait).map_or(FIRST_INTERVAL, |entry| entry.interval) + MARGIN
     }
 
     pub(super) fn next_search(&self) -> Option<Instant> {
@@ -130,20 +131,20 @@ impl WaitSchedule {
         let others = searched.iter().map(|wait| &wait.id).filter(|id| !suspected.contains(id));
         for id in others.chain(suspected) {
             let Some(entry) = self.entries.get_mut(id) else { continue };
-            let pause = if suspected.contains(id) {
+            let interval = if suspected.contains(id) {
                 self.suspected.insert(*id);
-                SHORTEST_PAUSE
+                SHORTEST_INTERVAL
             } else {
                 self.suspected.remove(id);
-                entry.pause
+                entry.interval
             };
-            if pause == LONGEST_PAUSE && self.common_search <= now {
-                self.common_search = now + LONGEST_PAUSE;
+            if interval == LONGEST_INTERVAL && self.common_search <= now {
+                self.common_search = now + LONGEST_INTERVAL;
             }
-            entry.due = if pause == LONGEST_PAUSE { self.common_search } else { now + pause };
-            entry.pause = LONGEST_PAUSE.min(pause * 3 / 2);
+            entry.due = if interval == LONGEST_INTERVAL { self.common_search } else { now + interval };
+            entry.interval = LONGEST_INTERVAL.min(interval * 3 / 2);
         }
         self.next_search = self.entries.values().map(|entry| entry.due).min();
-        self.rests_until = now + SHORTEST_PAUSE;
+        self.rests_until = now + SHORTEST_INTERVAL;
     }
 }

@@ -35,7 +35,7 @@ use crate::{
 /// After this many searches in a row with a failed call, the log warns.
 const FAILED_SEARCHES: u32 = 3;
 /// The time between two warnings of incomplete searches.
-const WARNING_PAUSE: Duration = Duration::from_secs(600);
+const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The searcher of each driver, by the ID of the driver. Only the waits keep a channel open.
 static SEARCHERS: Mutex<BTreeMap<usize, WeakUnboundedSender<WaitEvent>>> = Mutex::new(BTreeMap::new());
@@ -230,7 +230,7 @@ impl Searcher {
     fn warn(&mut self, key: &Key, cause: String) {
         let now = Instant::now();
         if self.next_warning <= now {
-            self.next_warning = now + WARNING_PAUSE;
+            self.next_warning = now + WARNING_INTERVAL;
             self.locker.driver().report(key, Report::PartlySearched { cause });
         }
     }

@@ -10,8 +10,8 @@ use crate::backend::{
     TransferReply,
 };
 
-/// The pause before a retry.
-const PAUSE: Duration = Duration::from_millis(20);
+/// The backoff before a retry.
+const BACKOFF: Duration = Duration::from_millis(20);
 
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     pub(super) async fn attempt(&self, store: &B, request: &Request) -> StepResult<AcquireReply> {
@@ -20,7 +20,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
                 Err(error) if error.is_retryable() => self.errors.count(&error),
                 outcome => return outcome,
             }
-            sleep(PAUSE).await;
+            sleep(BACKOFF).await;
         }
     }
 
@@ -34,7 +34,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
                 Err(error) if error.is_retryable() => self.errors.count(&error),
                 outcome => return outcome,
             }
-            sleep(PAUSE).await;
+            sleep(BACKOFF).await;
         }
     }
 
@@ -45,7 +45,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
                 Some(error) => self.errors.count(error),
                 None => return outcomes,
             }
-            sleep(PAUSE).await;
+            sleep(BACKOFF).await;
         }
     }
 
@@ -56,7 +56,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
                 Err(error) if error.is_retryable() => self.errors.count(&error),
                 outcome => return outcome.expect("a transfer is answered"),
             }
-            sleep(PAUSE).await;
+            sleep(BACKOFF).await;
         }
     }
 
@@ -70,7 +70,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
                 outcome => return is_first.then_some(outcome.expect("a release is answered")),
             }
             is_first = false;
-            sleep(PAUSE).await;
+            sleep(BACKOFF).await;
         }
     }
 

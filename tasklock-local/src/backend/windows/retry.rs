@@ -7,7 +7,7 @@
 
 use std::{error::Error as _, time::Duration};
 
-use tasklock_core::{__private::Pauses, backend::StepResult};
+use tasklock_core::{__private::Backoff, backend::StepResult};
 use tokio::time::Instant;
 
 use crate::error::LocalError;
@@ -17,15 +17,15 @@ const ERROR_ACCESS_DENIED: i32 = 5;
 const PATIENCE: Duration = Duration::from_secs(1);
 /// The least number of tries, because a busy machine or a pause of this process can use up `PATIENCE`.
 const MIN_TRIES: u32 = 45;
-/// The range of the random pauses. They stay short, because a process that pauses longer than the others keeps losing
+/// The range of the random backoffs. They stay short, because a process that backs off longer than the others keeps losing
 /// the gate to them.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(3));
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(3));
 
 /// Runs `step`, and retries it while another handle blocks it. A failed `step` must have no effect. Returns a permanent
 /// error if Windows has denied access in every try.
 pub(super) async fn with_retries<T>(step: impl Fn() -> StepResult<T>) -> StepResult<T> {
     let mut violation = None;
-    let mut pauses = Pauses::new(PAUSES.0, PAUSES.1);
+    let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
     let start = Instant::now();
     let mut tries = 0;
     loop {
@@ -42,6 +42,6 @@ pub(super) async fn with_retries<T>(step: impl Fn() -> StepResult<T>) -> StepRes
         if tries >= MIN_TRIES && start.elapsed() >= PATIENCE {
             return Err(violation.unwrap_or(error));
         }
-        pauses.wait().await;
+        backoff.wait().await;
     }
 }

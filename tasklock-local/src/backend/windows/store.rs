@@ -30,8 +30,8 @@ use super::{
 };
 use crate::{backend::several::SingleLocks, error::LocalError};
 
-/// The longest pause between two tries of a waiter.
-const POLL_PAUSE: Duration = Duration::from_millis(100);
+/// The longest interval between two tries of a waiter.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of possibly leftover files of this process after which a sweep starts.
 const FILES_PER_SWEEP: usize = 1024;
 
@@ -83,7 +83,9 @@ impl Store {
         }
         let gate = self.enter_gate(&request.key)?;
         let lease = match locks::state(&gate)? {
-            State::Held(holder) => return Ok(AcquireReply::Busy(Busy::new(Some(Arc::new(holder)), Some(POLL_PAUSE)))),
+            State::Held(holder) => {
+                return Ok(AcquireReply::Busy(Busy::new(Some(Arc::new(holder)), Some(POLL_INTERVAL))));
+            }
             State::Free(last) => Lease::acquire(&gate, request, last)?,
         };
         let reply = granted(&lease);

@@ -7,7 +7,7 @@ use std::{
 };
 
 use tasklock_core::{
-    __private::{Pauses, lock},
+    __private::{Backoff, lock},
     backend::{Advice, BackendError, BoxFuture, Findings, Keys, StepResult},
 };
 use tokio::{runtime::Handle, sync::watch, task::JoinHandle, time::Instant};
@@ -18,10 +18,10 @@ use crate::{
     protocol::quorum::{NodeAnswer, NodeStep},
 };
 
-/// The shortest and the longest pause between attempts to connect for the first time.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
-/// The pause before retrying releases that a node has not answered.
-const REPEAT_PAUSE: Duration = Duration::from_millis(500);
+/// The shortest and the longest backoff between attempts to connect for the first time.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// The backoff before retrying releases that a node has not answered.
+const REPEAT_BACKOFF: Duration = Duration::from_millis(500);
 /// Maximum number of unanswered releases to remember for one node.
 const MAX_UNANSWERED: usize = 4096;
 /// Maximum number of releases to retry in one batch.
@@ -204,7 +204,7 @@ async fn connect(
     first_attempt: watch::Sender<Option<StepResult<()>>>,
     runtime: Handle,
 ) {
-    let mut pauses = Pauses::new(PAUSES.0, PAUSES.1);
+    let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
     let link = loop {
         let opened = async {
             let link = Link::open(server.clone(), None).await?;
@@ -228,7 +228,7 @@ async fn connect(
                 }
             }
         }
-        pauses.wait().await;
+        backoff.wait().await;
     };
     if !set_unless_closed(&connection, Connection::Open(link.clone(), Calls::new(link.clone(), runtime))) {
         return;
@@ -286,7 +286,7 @@ async fn repeat(connection: Arc<Mutex<Connection>>, unanswered: Arc<UnansweredRe
     let mut has_failed = true;
     loop {
         if has_failed {
-            tokio::time::sleep(REPEAT_PAUSE).await;
+            tokio::time::sleep(REPEAT_BACKOFF).await;
         }
         let Some(releases) = unanswered.take() else { return };
         let steps = releases.iter().map(|(_, step)| step.clone()).collect();

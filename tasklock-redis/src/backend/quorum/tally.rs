@@ -13,9 +13,9 @@ use crate::{
     protocol::quorum::{NodeAnswer, NodeStep, VoteState},
 };
 
-/// The longest pause after a split vote, in milliseconds. The pauses are random. Otherwise, the clients would split the
+/// The longest backoff after a split vote, in milliseconds. The backoffs are random. Otherwise, the clients would split the
 /// votes again.
-const SPLIT_VOTE_PAUSE: u64 = 25;
+const SPLIT_VOTE_BACKOFF: u64 = 25;
 
 /// Votes younger than this that lack a majority count as a split vote, because their client may be about to withdraw
 /// them.
@@ -190,8 +190,8 @@ impl Tally {
         let is_split = largest + unknown < self.majority || largest < self.majority && is_fresh;
         if is_split {
             // The client with the most votes tries again first.
-            let pause = random_pause(ballot) / if self.yes() >= most.len() { 5 } else { 1 };
-            return Busy::new(holder, Some(pause));
+            let backoff = random_backoff(ballot) / if self.yes() >= most.len() { 5 } else { 1 };
+            return Busy::new(holder, Some(backoff));
         }
         // How many of the taken votes must expire before this client can win.
         let needed = self.majority - (self.voting() - taken.len()).min(self.majority);
@@ -299,10 +299,10 @@ pub(super) const fn majority(nodes: usize) -> usize {
     nodes / 2 + 1
 }
 
-/// Returns a pseudo-random pause after a split vote, derived from the ballot.
-pub(super) fn random_pause(ballot: u64) -> Duration {
+/// Returns a pseudo-random backoff after a split vote, derived from the ballot.
+pub(super) fn random_backoff(ballot: u64) -> Duration {
     let random = ballot.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
-    Duration::from_millis(1 + random % SPLIT_VOTE_PAUSE)
+    Duration::from_millis(1 + random % SPLIT_VOTE_BACKOFF)
 }
 
 /// Returns whether the node takes no part in the vote, because its call failed or it is in quarantine.
@@ -407,10 +407,10 @@ mod tests {
     }
 
     #[test]
-    fn after_a_split_vote_the_pause_is_short() {
+    fn after_a_split_vote_the_backoff_is_short() {
         let tally = tally([held(HELD, 60_000), held(HELD, 60_000), held("bb 8 1 n", 60_000), yes(), yes()]);
         let Verdict::Busy(busy) = tally.verdict(7) else { panic!("{tally:?}") };
-        assert!(busy.retry_in.unwrap() <= Duration::from_millis(1 + SPLIT_VOTE_PAUSE));
+        assert!(busy.retry_in.unwrap() <= Duration::from_millis(1 + SPLIT_VOTE_BACKOFF));
     }
 
     /// While some nodes are down, a split vote looks like a lease. But its votes are withdrawn soon.
@@ -420,7 +420,7 @@ mod tests {
             Verdict::Busy(busy) => busy.retry_in.unwrap(),
             other => panic!("{other:?}"),
         };
-        assert!(retry_in("aa 9 1950 1 host app me") <= Duration::from_millis(1 + SPLIT_VOTE_PAUSE));
+        assert!(retry_in("aa 9 1950 1 host app me") <= Duration::from_millis(1 + SPLIT_VOTE_BACKOFF));
         assert_eq!(retry_in(HELD), Duration::from_millis(60_001));
     }
 

@@ -11,7 +11,7 @@ use std::{
 
 use redis::Value;
 use tasklock_core::{
-    __private::{Pauses, lock},
+    __private::{Backoff, lock},
     LockError,
     backend::{BackendError, StepResult},
 };
@@ -31,8 +31,8 @@ use crate::{
     },
 };
 
-/// Minimum and maximum pause between queries for the slot map, while queries fail or a link is down.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+/// Minimum and maximum backoff between queries for the slot map, while queries fail or a link is down.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 /// How often to refresh the slot map in normal operation. The client must learn of a new replica before its master
 /// dies.
 const REFRESH: Duration = Duration::from_secs(30);
@@ -156,7 +156,7 @@ impl Cluster {
 async fn keep_map_current(cluster: Weak<Cluster>, recheck_map: Arc<Notify>) {
     loop {
         let _ = tokio::time::timeout(REFRESH, recheck_map.notified()).await;
-        let mut pauses = Pauses::new(PAUSES.0, PAUSES.1);
+        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
         loop {
             let Some(cluster) = cluster.upgrade() else { return };
             let read = cluster.read_map().await;
@@ -165,7 +165,7 @@ async fn keep_map_current(cluster: Weak<Cluster>, recheck_map: Arc<Notify>) {
             }
             let is_current = read.is_ok() && cluster.has_open_links();
             drop(cluster);
-            pauses.wait().await;
+            backoff.wait().await;
             if is_current {
                 break;
             }

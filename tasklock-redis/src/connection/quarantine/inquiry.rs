@@ -22,8 +22,8 @@ use crate::{
     },
 };
 
-/// The pause between two checks of a server that has just started.
-const YOUNG_PAUSE: Duration = Duration::from_millis(100);
+/// The interval between two checks of a server that has just started.
+const YOUNG_INTERVAL: Duration = Duration::from_millis(100);
 /// A server is young for 2 s. If it stays so for this time, its uptime is wrong.
 const LONGEST_YOUTH: Duration = Duration::from_secs(3);
 /// The length of a node's ID in a cluster.
@@ -80,7 +80,7 @@ async fn final_finding(server: &Server, session: &Session, question: &mut Questi
                 if sent > *young_since.get_or_insert_with(Instant::now) + LONGEST_YOUTH {
                     return Err(BackendError::fatal("redis: the server's uptime does not rise"));
                 }
-                sleep(YOUNG_PAUSE).await;
+                sleep(YOUNG_INTERVAL).await;
                 question.info = None;
             }
             Finding::Loss { cause: cause @ Cause::Failover { former_run_id }, ago, .. }

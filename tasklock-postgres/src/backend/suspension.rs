@@ -1,7 +1,7 @@
-//! [`Pause`]: how long a form of shared statement stays off after it has failed.
+//! [`Suspension`]: how long a form of shared statement stays off after it has failed.
 //!
 //! A rejection lasts, as a missing permission does. Another failure of joined reads or writes may come from their
-//! number, or from a brief fault. They are much slower alone, so that pause begins short, and doubles.
+//! number, or from a brief fault. They are much slower alone, so that suspension begins short, and doubles.
 
 use std::time::Duration;
 
@@ -10,21 +10,21 @@ use tokio::time::Instant;
 const SHORTEST: Duration = Duration::from_secs(1);
 const LONGEST: Duration = Duration::from_secs(60);
 
-/// The start and the length of the last pause.
+/// The start and the length of the last suspension.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Pause(Option<(Instant, Duration)>);
+pub(super) struct Suspension(Option<(Instant, Duration)>);
 
-impl Pause {
+impl Suspension {
     pub(super) fn lasts(self) -> bool {
         self.0.is_some_and(|(start, length)| start.elapsed() < length)
     }
 
-    /// Begins the longest pause, and returns its length.
+    /// Begins the longest suspension, and returns its length.
     pub(super) fn after_rejection(&mut self) -> Duration {
         self.begin(LONGEST)
     }
 
-    /// Begins a pause after a statement that `took` this long to fail, and returns its length.
+    /// Begins a suspension after a statement that `took` this long to fail, and returns its length.
     pub(super) fn after_failure(&mut self, took: Duration) -> Duration {
         let previous = match self.0 {
             // Concurrent statements fail together.
@@ -48,16 +48,16 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_pause_doubles_until_the_failures_stop() {
-        let mut pause = Pause::default();
+    async fn the_suspension_doubles_until_the_failures_stop() {
+        let mut suspension = Suspension::default();
         for seconds in [1, 2, 4, 8, 16, 32, 60, 60] {
             let length = Duration::from_secs(seconds);
-            assert_eq!([(); 2].map(|()| pause.after_failure(Duration::ZERO)), [length; 2]);
-            assert!(pause.lasts());
+            assert_eq!([(); 2].map(|()| suspension.after_failure(Duration::ZERO)), [length; 2]);
+            assert!(suspension.lasts());
             advance(length).await;
-            assert!(!pause.lasts());
+            assert!(!suspension.lasts());
         }
         advance(LONGEST).await;
-        assert_eq!(pause.after_failure(Duration::from_secs(5)), Duration::from_secs(10));
+        assert_eq!(suspension.after_failure(Duration::from_secs(5)), Duration::from_secs(10));
     }
 }
