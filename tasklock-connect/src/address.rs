@@ -114,13 +114,6 @@ impl Address {
         }
     }
 
-    /// Reads an address without its parameters. `url` has the first host, and `others` the rest, as written.
-    pub fn of_url(url: &Url, others: &[String]) -> Result<Self, InvalidUrl> {
-        let mut parts = Parts::of(url.as_str()).unwrap_or_default();
-        parts.hosts.extend_from_slice(others);
-        Ok(Address { parameters: Vec::new(), ..Self::of_parts(parts)? })
-    }
-
     /// Parses `text` and builds a backend's configuration with `make`. Fails if `make` leaves a parameter or an extra
     /// host unused.
     pub fn read<C>(text: &str, make: impl FnOnce(&mut Self) -> Result<C, LockError>) -> Result<C, LockError> {

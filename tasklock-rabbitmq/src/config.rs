@@ -10,7 +10,6 @@ use tasklock_core::{
     LockError,
     errors::{InvalidOption, InvalidUrl},
 };
-use url::Url;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 const TIMEOUT_RANGE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(60));
@@ -118,15 +117,6 @@ impl RabbitConfig {
     /// - [`LockError::InvalidOption`] means that a setting is out of range.
     pub fn from_url(url: &str) -> Result<Self, LockError> {
         Address::read(url, Self::from_address)
-    }
-
-    /// Reads an address without its parameters. Set each of them with [`parameter`](RabbitConfig::parameter).
-    ///
-    /// # Errors
-    ///
-    /// As [`from_url`](RabbitConfig::from_url).
-    pub fn from_parsed(url: &Url) -> Result<Self, LockError> {
-        Self::from_address(&mut Address::of_url(url, &[])?)
     }
 
     /// Takes the hosts and the parameters of RabbitMQ out of an address.
@@ -340,8 +330,6 @@ mod tests {
         for url in ["amqp://broker", "amqp://h:1/", "amqp://h/%2f", "amqp://h//"] {
             assert_eq!(parsed(url).vhost, "/", "{url}");
         }
-        let url = Url::parse("amqp://h/jobs?left=out").unwrap();
-        assert_eq!(RabbitConfig::from_parsed(&url).unwrap().vhost, "jobs");
     }
 
     /// These addresses follow RabbitMQ's specification of query parameters.

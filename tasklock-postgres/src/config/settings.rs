@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use tasklock_connect::{Address, CredentialsProvider, Host, Login, Shown, Store};
 use tasklock_core::{LockError, errors::InvalidOption};
-use url::Url;
 
 use crate::{
     config::{
@@ -94,16 +93,6 @@ impl PostgresConfig {
     /// - [`LockError::InvalidOption`] means that a setting is out of range.
     pub fn from_url(url: &str) -> Result<Self, LockError> {
         Address::read(url, Self::from_address)
-    }
-
-    /// Reads an address without its parameters. `url` contains the first host, and `others` the rest, as written. Set
-    /// the parameters with [`parameter`](PostgresConfig::parameter).
-    ///
-    /// # Errors
-    ///
-    /// As [`from_url`](PostgresConfig::from_url).
-    pub fn from_hosts(url: &Url, others: &[String]) -> Result<Self, LockError> {
-        Self::from_address(&mut Address::of_url(url, others)?)
     }
 
     /// Takes the parts and parameters that belong to PostgreSQL out of an address.

@@ -4,7 +4,6 @@ use std::{fmt, time::Duration};
 
 use tasklock_connect::{Address, CredentialsProvider, Shown, Store};
 use tasklock_core::{LockError, errors::InvalidOption};
-use url::Url;
 
 use crate::config::{PORT, RedisConfig, Source, address, parameters};
 
@@ -75,16 +74,6 @@ impl QuorumConfig {
     /// - [`LockError::InvalidOption`] means that a value or the number of servers is out of range.
     pub fn from_url(url: &str) -> Result<Self, LockError> {
         Address::read(url, Self::from_address)
-    }
-
-    /// Reads an address without its parameters. `url` contains the first server, and `others` the rest, as written. Set
-    /// each parameter with [`parameter`](QuorumConfig::parameter).
-    ///
-    /// # Errors
-    ///
-    /// As [`from_url`](QuorumConfig::from_url).
-    pub fn from_hosts(url: &Url, others: &[String]) -> Result<Self, LockError> {
-        Self::from_address(&mut Address::of_url(url, others)?)
     }
 
     /// Takes the hosts and the parameters of this backend from an address.
