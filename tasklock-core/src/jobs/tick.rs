@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::error::lock_error::InvalidOption;
+use crate::{error::lock_error::InvalidOption, model::key::hash::stable_hash};
 
 const LONGEST_JITTER: Duration = Duration::from_secs(24 * 3600);
 
@@ -131,11 +131,6 @@ pub(super) fn utc(tick: SystemTime) -> String {
     format!("{} (Unix time)", tick.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64())
 }
 
-/// Hashes a name with FNV-1a. The high bits of the result hardly depend on the end of the name.
-pub(super) fn hash(name: &str) -> u64 {
-    name.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
-}
-
 /// Returns the delay of a job for the option `jitter`. The values are frozen, because all versions must agree on them.
 ///
 /// # Errors
@@ -146,7 +141,7 @@ pub fn delay_of(name: &str, jitter: Duration) -> Result<Duration, InvalidOption>
         return Err(InvalidOption::new("jitter", jitter, "must be at most 24 h"));
     }
     // Fibonacci hashing spreads names that differ only in a number.
-    let fraction = hash(name).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let fraction = stable_hash(name).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     Ok(Duration::from_millis(((u128::from(fraction) * jitter.as_millis()) >> 64) as u64))
 }
 

@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use percent_encoding::percent_decode_str;
+
 /// The longest file name in bytes, without its ending. Name and ending must fit into 143 bytes, the
 /// limit of some encrypting file systems.
 const MAX_LEN: usize = 120;
@@ -39,18 +41,8 @@ pub(crate) fn file_name(key: &str) -> String {
 /// Returns the key that belongs to a file name without its ending. `None` means that the name was cut, or that
 /// [`file_name`] has not made it.
 pub(crate) fn key_of(name: &str) -> Option<String> {
-    let mut key = Vec::new();
-    let mut rest = name.bytes();
-    while let Some(byte) = rest.next() {
-        key.push(match byte {
-            b'%' => {
-                let digits = [rest.next()?, rest.next()?];
-                u8::from_str_radix(std::str::from_utf8(&digits).ok()?, 16).ok()?
-            }
-            byte => byte,
-        });
-    }
-    String::from_utf8(key).ok().filter(|key| file_name(key) == name)
+    let key = percent_decode_str(name).decode_utf8().ok()?.into_owned();
+    Some(key).filter(|key| file_name(key) == name)
 }
 
 /// Returns whether the file name of this key is cut, so that [`key_of`] cannot read it.

@@ -25,7 +25,10 @@ use crate::{
     },
     error::{backend_error::BackendError, lock_error::LockError},
     locker::locker::Locker,
-    model::key::name::{Key, Prefix},
+    model::key::{
+        hash::stable_hash,
+        name::{Key, Prefix},
+    },
 };
 
 const PART_BITS: u32 = 5;
@@ -93,15 +96,10 @@ fn key_of(prefix: &Prefix, part: u64) -> Key {
 /// Returns the part and the mark of a key.
 fn place(key: &Key) -> (u64, Mark) {
     // The multiplication lets the high bits depend on the whole name.
-    let hash = fnv(key.name()).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let hash = stable_hash(key.name()).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let part = hash >> (u64::BITS - PART_BITS);
     let mark = (hash << PART_BITS) >> (u64::BITS as usize - 4 * DIGITS);
     (part, mark as Mark)
-}
-
-/// Hashes with FNV-1a, which gives the same result in all processes.
-fn fnv(name: &str) -> u64 {
-    name.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
 fn encode(marks: &BTreeSet<Mark>) -> String {
