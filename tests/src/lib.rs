@@ -395,13 +395,18 @@ pub fn poll_once<F: Future>(future: std::pin::Pin<&mut F>) -> bool {
 
 /// Random numbers that repeat for the same seed.
 #[derive(Debug)]
-pub struct Random(pub u64);
+pub struct Random(fastrand::Rng);
 
 impl Random {
+    /// Begins the numbers of this seed.
+    #[must_use]
+    pub fn new(seed: u64) -> Self {
+        Random(fastrand::Rng::with_seed(seed))
+    }
+
     /// Returns the next number, which is less than `below`.
     pub fn next(&mut self, below: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % below
+        self.0.u64(..below)
     }
 
     /// Returns one of these.

@@ -94,7 +94,7 @@ pub fn run<C: Cluster>(expected: TwoHolders, start: impl AsyncFn(&Network) -> C 
         let on_own_thread = || {
             let network = Network::start();
             let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
-            runtime.block_on(async { suffer(&network, start(&network).await, Random(seed)).await })
+            runtime.block_on(async { suffer(&network, start(&network).await, Random::new(seed)).await })
         };
         let episodes = thread::scope(|scope| scope.spawn(on_own_thread).join());
         judge(&episodes.unwrap_or_else(|panic| resume_unwind(panic)), expected);

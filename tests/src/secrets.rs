@@ -23,7 +23,7 @@ const SIGNS: [&str; 16] = ["/", "#", "?", "@", ":", ",", ";", "&", "=", "%", " "
 /// - Random passwords have several signs.
 #[must_use]
 pub fn addresses(templates: &[String]) -> Vec<String> {
-    let (mut all, mut random) = (Vec::new(), Random(7));
+    let (mut all, mut random) = (Vec::new(), Random::new(7));
     for template in templates {
         let with = |password: &str| template.replace("PASSWORD", password);
         for sign in SIGNS {

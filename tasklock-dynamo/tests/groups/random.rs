@@ -46,7 +46,7 @@ impl World {
         let client =
             |number| Client { backend: backend(number), request: request(Mode::Exclusive, seconds(4)), lease: None };
         let clients = (0..7).map(client).collect();
-        World { seed, dice: Dice(seed), table, clients, highest_token: 0, shared: 0 }
+        World { seed, dice: Dice::new(seed), table, clients, highest_token: 0, shared: 0 }
     }
 
     async fn step(&mut self) {

@@ -68,7 +68,7 @@ impl World {
         let clocks = Clocks { client: if wrong == Wrong::Clients { -3_600 } else { 0 }, ..Clocks::RIGHT };
         World {
             seed,
-            dice: Dice(seed),
+            dice: Dice::new(seed),
             wrong,
             processes: (0..PROCESSES).map(|_| table.process(clocks)).collect(),
             table,

@@ -73,7 +73,7 @@ impl Activity {
 
     /// Ends only with a permanent error, which no fault of the network or of a node may cause.
     pub(super) async fn run(self, lock: Locker, journal: Journal) -> Result<(), Failure> {
-        let mut random = Random(now().as_nanos());
+        let mut random = Random::new(now().as_nanos());
         let mut up_to = |longest: Duration| longest * random.next(1000) as u32 / 1000;
         loop {
             let (acquired, longest) = match self.kind {

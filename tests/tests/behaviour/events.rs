@@ -120,7 +120,7 @@ async fn starts_and_ends_balance_under_cancellations_and_faults() {
     let seen = Seen::default();
     let (lock, faults, _) = faulty_with(|builder| builder.observer(seen.clone()));
     lock.pool("p").extend(["m", "n"]).await.unwrap();
-    let (mut random, mut tasks) = (Random(39), JoinSet::new());
+    let (mut random, mut tasks) = (Random::new(39), JoinSet::new());
     for _ in 0..600 {
         let delay = Duration::from_millis(random.next(9));
         let fault = [Fault::DelayReply(delay), Fault::DelayRequest(delay), Fault::LoseReply, Fault::Fatal];

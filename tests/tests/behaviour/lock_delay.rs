@@ -285,7 +285,7 @@ async fn a_busy_key_loses_no_update_and_fails_few_calls() {
     const CALLS: u32 = 20_000;
     let (lock, ..) = faulty();
     let (balance, commits) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU32::new(0)));
-    let mut random = Random(1);
+    let mut random = Random::new(1);
     let mut calls = JoinSet::new();
     for _ in 0..CALLS {
         let (lock, balance, commits) = (lock.clone(), balance.clone(), commits.clone());

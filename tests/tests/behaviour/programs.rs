@@ -94,11 +94,11 @@ impl Process {
 
     async fn run(self, number: usize, rules: &Arc<Rules>, mut random: Random) {
         let start_task = |_| {
-            let task = Task::new(self.lock.clone(), number, rules.clone(), Random(random.next(u64::MAX)));
+            let task = Task::new(self.lock.clone(), number, rules.clone(), Random::new(random.next(u64::MAX)));
             tokio::spawn(task.run())
         };
         let tasks: Vec<_> = (0..6).map(start_task).collect();
-        let storm = self.storm(Random(random.next(u64::MAX)));
+        let storm = self.storm(Random::new(random.next(u64::MAX)));
         let storm = async {
             if rules.weather == Weather::Stormy {
                 storm.await;
@@ -127,9 +127,9 @@ impl Process {
 }
 
 async fn run_world(seed: u64, rules: &Arc<Rules>) {
-    let mut random = Random(seed);
+    let mut random = Random::new(seed);
     let store = MemoryLock::new();
-    let start = |number| Process::start(&store, &mut random).run(number, rules, Random(random.next(u64::MAX)));
+    let start = |number| Process::start(&store, &mut random).run(number, rules, Random::new(random.next(u64::MAX)));
     let processes: Vec<_> = (0..3).map(start).collect();
     if timeout(S(3600), join_all(processes)).await.is_err() {
         return rules.require(false, || "a call never ends".to_owned());

@@ -210,7 +210,7 @@ async fn no_lease_of_a_race_lasts_for_ever() {
 #[tokio::test(start_paused = true)]
 async fn late_lost_and_repeated_calls_cause_no_false_violation() {
     for seed in seeds(2) {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let (clients, faults) = faulty_clients();
         let race = Race::start_stress(clients).unwrap();
         for _ in 0..100 {

@@ -177,7 +177,7 @@ fn assert_ticks(found: &[i64], expected: &[i64], case: &str) {
 #[test]
 fn the_ticks_are_those_of_the_calendar() {
     for (zone, seed) in ZONES.iter().zip(1..) {
-        for expression in expressions(&mut Random(seed), 30) {
+        for expression in expressions(&mut Random::new(seed), 30) {
             let cron = Cron::new(&expression.text(), zone.name).unwrap();
             let ticks = std::iter::successors(Some(time(NEW_YEAR)), |tick| cron.next_after(*tick)).skip(1).map(second);
             let ticks: Vec<_> = ticks.take_while(|tick| *tick <= NEW_YEAR + 365 * DAY).collect();
@@ -190,7 +190,7 @@ fn the_ticks_are_those_of_the_calendar() {
 #[test]
 fn each_start_finds_its_tick() {
     for (zone, seed) in ZONES.iter().zip(101..) {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         for expression in expressions(&mut random, 12) {
             let (cron, ticks) = (Cron::new(&expression.text(), zone.name).unwrap(), expression.ticks(zone));
             for (&tick, &next) in ticks.iter().zip(&ticks[1..]) {
@@ -213,7 +213,7 @@ async fn run(expression: &str, zone: &str, (begin, end): (i64, i64), random: &mu
     let (store, runs, start) = (MemoryLock::new(), Arc::new(Mutex::new(Vec::new())), Instant::now());
     let at = move |second: i64| start + Duration::from_secs((second - begin) as u64);
     let instance = |now: i64, random: &mut Random| {
-        let (lock, runs, mut random) = (other(&store), runs.clone(), Random(random.next(1 << 30)));
+        let (lock, runs, mut random) = (other(&store), runs.clone(), Random::new(random.next(1 << 30)));
         let schedule = lock.schedule("job", expression, zone).unwrap().ttl(Duration::from_secs(6));
         let schedule = schedule.starting_at(time(now - 120 + random.next(241) as i64));
         let schedule = if now == begin { schedule.since(time(begin)) } else { schedule.catch_up() };
@@ -253,7 +253,7 @@ async fn run(expression: &str, zone: &str, (begin, end): (i64, i64), random: &mu
 async fn no_tick_is_skipped_or_done_twice() {
     for seed in seeds(1) {
         let (zone, hour) = ZONES.iter().zip([1, 2, 0, 3, 1, 23]).nth(seed as usize % ZONES.len()).unwrap();
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let nightly = Expression::daily(Field::list(&[30]), Field::list(&[hour]));
         let year = [(nightly, vec![(NEW_YEAR, NEW_YEAR + 365 * DAY)])];
         let days = zone.changes().map(|change| (change - DAY, change + DAY));

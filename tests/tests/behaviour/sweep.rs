@@ -66,7 +66,7 @@ fn sweep_slice(seed: u64, in_memory: &[Fault], scenario: &impl AsyncFn(&Store, P
                 run(vec![(call, *fault)]);
             }
         }
-        let mut random = Random(seed + calls as u64);
+        let mut random = Random::new(seed + calls as u64);
         let mut below = |limit: usize| random.next(limit as u64) as usize;
         for _ in 0..PAIRS {
             // Most second faults hit the repair of the first one.

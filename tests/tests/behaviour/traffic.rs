@@ -133,7 +133,7 @@ fn run(weather: Weather, seed: u64, options: impl Fn(LockerBuilder) -> LockerBui
     let start = |n: usize| {
         let (lock, faults) = lockers[n % 2].clone();
         let rules = rules.clone();
-        let mut random = Random(seed.wrapping_mul(104_729).wrapping_add(n as u64));
+        let mut random = Random::new(seed.wrapping_mul(104_729).wrapping_add(n as u64));
         runtimes[n % 3].spawn(async move {
             while Instant::now() < until {
                 if weather == Weather::Stormy {
@@ -216,7 +216,7 @@ fn threads_with_the_blocking_api() {
     let rules = Arc::new(Rules::new(Weather::Calm));
     let threads: Vec<_> = (0..8_u64)
         .map(|n| {
-            let (lock, rules, mut random) = (lock.clone(), rules.clone(), Random(n + 5));
+            let (lock, rules, mut random) = (lock.clone(), rules.clone(), Random::new(n + 5));
             std::thread::spawn(move || {
                 while Instant::now() < end {
                     let key = random.one_of(&KEYS);
@@ -272,7 +272,7 @@ fn pools_and_permits() {
             let tasks: Vec<_> = (0..16_u64)
                 .map(|n| {
                     let (lock, rules, in_use) = (lockers[n as usize % 2].clone(), rules.clone(), in_use.clone());
-                    let mut random = Random(n + 77);
+                    let mut random = Random::new(n + 77);
                     tokio::spawn(async move {
                         let (pool, permits) = (lock.pool("p"), lock.semaphore("s", 3));
                         while Instant::now() < until {
@@ -334,7 +334,7 @@ fn while_a_locker_or_its_runtime_ends() {
         let lock = home
             .block_on(async { if quick { other(&store) } else { Locker::new(Faulty::new(store.clone()).0).unwrap() } });
         let work = |n: u64| {
-            let (lock, mut random) = (lock.clone(), Random(round * 31 + n));
+            let (lock, mut random) = (lock.clone(), Random::new(round * 31 + n));
             async move {
                 loop {
                     let key = random.one_of(&KEYS);

@@ -51,7 +51,7 @@ async fn looping_workers_recover_from_one_slow_holder() {
 #[tokio::test(start_paused = true)]
 async fn a_burst_is_served_although_some_callers_leave() {
     let lock = locker();
-    let mut random = Random(1);
+    let mut random = Random::new(1);
     let calls = (0..2_000).map(|_| {
         let limit = if random.next(10) == 0 { MS(random.next(30_000)) } else { S(30) };
         let lock = lock.clone();
@@ -96,7 +96,7 @@ async fn no_wait_ends_and_no_call_overtakes_because_one_call_in_50_leaves() {
     let errors = Mutex::new(Vec::<LockError>::new());
     let start = Instant::now();
     let client = async |seed| {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let key = lock.key("key").wait(S(5));
         while start.elapsed() < S(300) {
             let limit = if random.next(50) == 0 { MS(random.next(4_000)) } else { Duration::MAX };

@@ -134,7 +134,7 @@ impl Cell {
     /// Starts clients that give up after a timeout, and retry at once. They stop when the result is dropped.
     pub(crate) fn spike(self: &Arc<Self>) -> JoinSet<()> {
         let keep_calling = async |cell: Arc<Self>, client| {
-            let mut random = Random(client);
+            let mut random = Random::new(client);
             for number in 0..u64::MAX {
                 let route = random.one_of(&[Route::Attribute, Route::Layer]);
                 _ = timeout(SPIKE_TIMEOUT, cell.make_call(&mut random, Call::Stays(route), client, number)).await;
@@ -188,7 +188,7 @@ impl Cell {
     /// One client. It always finishes its call, so that the end of a row cancels no transfer. Returns how many of its last
     /// calls have succeeded in time.
     async fn make_calls(self: Arc<Self>, client: u64, traffic: Vec<Call>) -> u64 {
-        let mut random = Random(client);
+        let mut random = Random::new(client);
         let mut numbers = 0..u64::MAX;
         for number in numbers.by_ref().take_while(|_| !self.is_over.load(Relaxed)) {
             let call = random.one_of(&traffic);

@@ -194,7 +194,7 @@ impl Load {
     async fn caller(self: Arc<Self>, number: u32) {
         let row = self.row;
         let key = number % row.keys();
-        let mut random = Random(u64::from(number) << 32);
+        let mut random = Random::new(u64::from(number) << 32);
         let mut up_to = |count| row.round_trips(count).mul_f64(random.next(1_000) as f64 / 1_000.0);
         let hold = up_to(2 * AVERAGE_HOLD);
         match row.callers {

@@ -153,7 +153,7 @@ impl Service {
         if let Kind::Pool(members) = traffic.kind {
             lockers[0].pool("account").assign((0..members).map(|member| member.to_string())).await.unwrap();
         }
-        Service { lockers, books: Arc::default(), random: Random(traffic.seed), clients: JoinSet::new() }
+        Service { lockers, books: Arc::default(), random: Random::new(traffic.seed), clients: JoinSet::new() }
     }
 
     /// Sends traffic for this time, and returns its figures. Calls that have not ended continue in the next period.
@@ -190,7 +190,7 @@ impl Service {
     fn loop_on_each_locker(&mut self, traffic: &Traffic, end: Instant) {
         for locker in 0..self.lockers.len() {
             let client = self.client(traffic, locker);
-            let mut random = Random(self.random.next(u64::MAX));
+            let mut random = Random::new(self.random.next(u64::MAX));
             self.clients.spawn(async move {
                 while Instant::now() < end {
                     client.call(body_length(&mut random)).await;

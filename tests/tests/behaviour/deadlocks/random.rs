@@ -263,7 +263,7 @@ fn plan_faults(faults: &Faults, size: Size, random: &mut Random) {
 
 /// Returns the cycles of five minutes.
 async fn world(seed: u64, size: Size, on_deadlock: OnDeadlock) -> Vec<Cycle> {
-    let mut random = Random(seed);
+    let mut random = Random::new(seed);
     let store = MemoryLock::new();
     let graph = Arc::<Mutex<Graph>>::default();
     // The busy keys never become free. Their holder waits, too, so a search cannot leave them out.
@@ -280,7 +280,7 @@ async fn world(seed: u64, size: Size, on_deadlock: OnDeadlock) -> Vec<Cycle> {
         let lock = builder.observer(process.clone()).build().unwrap();
         let mut tasks = JoinSet::new();
         for _ in 0..1 + random.next(2) {
-            tasks.spawn(process.clone().work(lock.clone(), Random(random.next(u64::MAX))));
+            tasks.spawn(process.clone().work(lock.clone(), Random::new(random.next(u64::MAX))));
         }
         for held in keys(&format!("innocent{number}-"), process.many(random, 2)) {
             let innocent = lock.key(held).synchronized(lock.key("never free").synchronized(async {}));

@@ -99,7 +99,7 @@ struct World {
 impl World {
     async fn new(seed: u64) -> Self {
         let clock = Arc::new(Clock::start(seed).await);
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let store = MemoryLock::new();
         let operator = other(&store);
         let at_most_once = random.next(5) == 0;
@@ -178,7 +178,7 @@ impl World {
             _ => schedule,
         };
         let (story, clock) = (self.story.clone(), self.clock.clone());
-        let mut random = Random(self.random.next(1 << 30));
+        let mut random = Random::new(self.random.next(1 << 30));
         let schedule = tokio::spawn(schedule.run_result(move |tick| {
             let run = Run { tick: second(tick), instance: name.clone(), began: clock.now(), succeeded: None };
             let takes = random.one_of(&[0, 1, 1, 5, 5, 30, 30, 90, 90, 1_500]);

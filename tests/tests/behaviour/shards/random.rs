@@ -194,7 +194,7 @@ impl World {
 /// Performs the events in a random order.
 async fn run(seed: u64, events: &[Event]) {
     let fleet = Fleet::new([5, 16, 1, 23][seed as usize % 4], TTL);
-    let mut world = World { random: Random(seed), fleet: fleet.clone(), living: Vec::new(), gone: Vec::new() };
+    let mut world = World { random: Random::new(seed), fleet: fleet.clone(), living: Vec::new(), gone: Vec::new() };
     world.living = vec![world.start(Work::Endless), world.start(Work::Endless)];
     sleep(TTL * 3).await;
     let mut events = events.to_vec();
