@@ -169,6 +169,8 @@ fn check_endpoint(endpoint: &str) -> Result<Url, LockError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -176,7 +178,7 @@ mod tests {
         let long = "x".repeat(256);
         for wrong in ["", "ab", "a b", "locks/", "schlösser", &long] {
             let error = check_table(wrong).unwrap_err();
-            assert!(matches!(error, LockError::InvalidOption(_)), "{error}");
+            assert_matches!(error, LockError::InvalidOption(_));
             assert!(error.to_string().contains("3 to 255"), "{error}");
         }
         for right in ["abc", "My_locks-2.prod", &long[1..]] {

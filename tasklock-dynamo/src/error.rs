@@ -340,6 +340,8 @@ fn is_about_key(message: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use tasklock_core::backend::Applied;
 
@@ -389,6 +391,6 @@ mod tests {
             backend_error(400, "InvalidSignatureException", "Signature expired: 20240101T000000Z is now earlier than");
         assert!(clock.to_string().contains("clock") && !clock.is_retryable(), "{clock}");
         let typed = std::error::Error::source(&clock).and_then(|e| e.downcast_ref::<DynamoError>());
-        assert!(matches!(typed, Some(DynamoError::Clock { .. })));
+        assert_matches!(typed, Some(DynamoError::Clock { .. }));
     }
 }

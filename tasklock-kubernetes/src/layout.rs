@@ -195,6 +195,8 @@ pub fn fuzz(bytes: &[u8]) {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const NOW: Timestamp = Timestamp::constant(1_700_000_000, 0);
@@ -264,7 +266,7 @@ mod tests {
         let ours = NAMES.lease(&record(&[Some(1)], 0), None, NOW).unwrap();
         let taken = with("holderIdentity", "go", ours);
         let read = taken.record("abc").unwrap();
-        assert!(matches!(read.holders(), [holder] if holder.is_foreign() && holder.owner_name() == "go"));
+        assert_matches!(read.holders(), [holder] if holder.is_foreign() && holder.owner_name() == "go");
         // A waiter writes, and the foreign holder then renews or releases.
         let written = NAMES.lease(&read, Some(&taken), LATER).unwrap();
         assert_eq!(written["spec"], taken.0["spec"]);

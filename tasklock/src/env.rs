@@ -163,6 +163,8 @@ fn flag(name: &'static str, value: &str) -> Result<bool, InvalidOption> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn read(vars: &[(&str, &str)]) -> Result<Settings, LockError> {
@@ -179,7 +181,7 @@ mod tests {
             ("DEFAULT_LOCK_DURATION_SEC", "1e300", "between 0.05 and 86400 seconds"),
         ] {
             let error = read(&[(name, value)]).unwrap_err();
-            assert!(matches!(error, LockError::InvalidOption(_)), "{error:?}");
+            assert_matches!(error, LockError::InvalidOption(_));
             let text = error.to_string();
             assert!(text.contains(name) && text.contains(value) && text.contains(limit), "{text}");
         }

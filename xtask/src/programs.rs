@@ -220,6 +220,8 @@ pub(crate) fn is_root() -> bool {
 
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -230,6 +232,6 @@ mod tests {
     #[test]
     fn one_command_names_each_missing_package_once() {
         let commands = commands_to_install(&["luacheck", "prometheus", "promtool"]);
-        assert!(matches!(&commands[..], [only] if only.ends_with(" install lua-check prometheus")), "{commands:?}");
+        assert_matches!(&commands[..], [only] if only.ends_with(" install lua-check prometheus"));
     }
 }

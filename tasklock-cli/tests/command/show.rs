@@ -1,6 +1,6 @@
 //! Commands for operators.
 
-use std::process::Stdio;
+use std::{assert_matches, process::Stdio};
 
 use tasklock_tests::servers::{RedisQuorum, RedisServer, RedisSettings};
 
@@ -94,10 +94,8 @@ async fn a_check_without_a_result_is_named_and_is_no_fault() {
     let report = text(&shell.show("doctor --json").await.stdout);
     let lines = report.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
     let unchecked: Vec<_> = lines.filter(|line| line["check"] == "settings" && !line["unchecked"].is_null()).collect();
-    assert!(
-        matches!(&unchecked[..], [one] if one["advice"].is_null() && one["unchecked"] == "a server with the command INFO"),
-        "{report}"
-    );
+    assert_matches!(&unchecked[..], [one] if one["advice"].is_null() && one["unchecked"] == "a server with the command INFO",
+        "{report}");
 }
 
 /// The other checks still run.

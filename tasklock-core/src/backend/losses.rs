@@ -90,7 +90,7 @@ impl Clone for Losses {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::{assert_matches, time::Duration};
 
     use super::*;
 
@@ -104,7 +104,7 @@ mod tests {
         for receiver in [&losses, &other] {
             for lease_id in lease_ids {
                 let event = tokio::time::timeout(Duration::from_secs(1), receiver.next()).await;
-                assert!(matches!(event, Ok(Event::Lost(lost, LossReason::Revoked)) if lost == lease_id), "{event:?}");
+                assert_matches!(event, Ok(Event::Lost(lost, LossReason::Revoked)) if lost == lease_id);
             }
         }
     }

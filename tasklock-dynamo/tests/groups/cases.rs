@@ -1,6 +1,6 @@
 //! The rules that random worlds reach too seldom, and the cost of each step.
 
-use std::{num::NonZeroU32, slice, time::Duration};
+use std::{assert_matches, num::NonZeroU32, slice, time::Duration};
 
 use tasklock_core::{
     LockError, Locker, Ttl,
@@ -378,6 +378,6 @@ async fn a_late_copy_of_an_attempt_does_not_revive_its_lease() {
         assert_eq!(other.value(&wanted.key).await.unwrap(), None);
         assert!(!is_renewed(&first, &claim).await, "{mode:?}");
         let without_token = first.renew(&[Claim::of(&wanted)]).await.remove(0).unwrap();
-        assert!(matches!(without_token, RenewReply::Held { token, .. } if token > grant.token), "{mode:?}");
+        assert_matches!(without_token, RenewReply::Held { token, .. } if token > grant.token, "{mode:?}");
     }
 }

@@ -1,6 +1,6 @@
 //! The rules of stamps that random worlds reach too seldom, and their cost.
 
-use std::{mem::take, slice, time::Duration};
+use std::{assert_matches, mem::take, slice, time::Duration};
 
 use serde_json::json;
 use tasklock_core::{
@@ -297,7 +297,7 @@ async fn a_pause_within_a_round_trip_puts_no_stamp_far_ahead() {
     table.network().dates = Dates::Shifted(240);
     client.inspect(&wanted.key).await.unwrap();
     table.network().dates = Dates::Forwarded;
-    assert!(matches!(client.try_acquire(&wanted).await, Ok(AcquireReply::Granted(_))));
+    assert_matches!(client.try_acquire(&wanted).await, Ok(AcquireReply::Granted(_)));
     sleep(EXPIRED + seconds(10)).await;
     assert!(is_free(&table).await);
 }

@@ -1,6 +1,6 @@
 //! The stamp of a parked lock. Each attempt comes from a new process.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use tasklock_core::{LockError, Locker, Ticket};
 use tokio::time::sleep;
@@ -41,7 +41,7 @@ async fn a_new_process_ends_an_abandoned_ticket_at_once() {
     assert!(!is_free(&table, Clocks::RIGHT).await);
     sleep(SLACK).await;
     let renewed = process(&table, Clocks::RIGHT).ticket(KEY, &ticket).renew().await;
-    assert!(matches!(renewed, Err(LockError::TicketEnded { .. })), "{renewed:?}");
+    assert_matches!(renewed, Err(LockError::TicketEnded { .. }));
     assert!(is_free(&table, Clocks::RIGHT).await);
 }
 

@@ -1,6 +1,7 @@
 //! A waiter that an owner's loop starves claims the next turn, with a mark. Other waiters write none.
 
 use std::{
+    assert_matches,
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering::Relaxed},
@@ -67,7 +68,7 @@ async fn mark_and_die(table: &Table, client: DynamoLock) {
     waiter.intent = Intent::Poll { attempt: 1 };
     while table.network().marks == 0 {
         sleep(Duration::from_millis(500)).await;
-        assert!(matches!(client.try_acquire(&waiter).await.unwrap(), AcquireReply::Busy(_)));
+        assert_matches!(client.try_acquire(&waiter).await.unwrap(), AcquireReply::Busy(_));
     }
 }
 

@@ -255,6 +255,8 @@ pub fn fuzz(bytes: &[u8]) {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn record() -> Record {
@@ -332,7 +334,7 @@ mod tests {
         record.token = FencingToken::new(u64::MAX);
         let bytes = record.to_bytes();
         assert!(bytes.len() <= MAX_RECORD, "{}", bytes.len());
-        assert!(matches!(Content::parse(&bytes), Content::Record(_)));
+        assert_matches!(Content::parse(&bytes), Content::Record(_));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Faults of the server and of the network, and futures that are dropped meanwhile.
 
 use std::{
+    assert_matches,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::SeqCst},
@@ -181,5 +182,5 @@ pub async fn a_wait_that_ends_during_an_outage_is_no_timeout(server: &impl Remot
         drop(proxy);
     };
     let (outcome, ()) = tokio::join!(wanted.acquire(), outage);
-    assert!(matches!(&outcome, Err(error @ LockError::Backend(_)) if !error.is_overloaded()), "{outcome:?}");
+    assert_matches!(&outcome, Err(error @ LockError::Backend(_)) if !error.is_overloaded());
 }

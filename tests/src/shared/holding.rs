@@ -1,6 +1,6 @@
 //! A task that gets a lock keeps it.
 
-use std::{sync::mpsc, time::Duration};
+use std::{assert_matches, sync::mpsc, time::Duration};
 
 use tasklock::{
     LockError, Locker, OnDeadlock, Ttl,
@@ -321,5 +321,5 @@ pub(super) async fn deadlock_in(scene: &Scene<'_>) {
     let two = if has_values { client().await } else { one.clone() };
     let outcomes = soon("the deadlock ends", async { tokio::join!(nest(&one, "a", "b"), nest(&two, "b", "a")) }).await;
     let is_deadlock = |error: &LockError| matches!(error, LockError::Deadlock { cycle, .. } if cycle.len() == 2);
-    assert!(matches!(&outcomes, (Ok(()), Err(error)) | (Err(error), Ok(())) if is_deadlock(error)), "{outcomes:?}");
+    assert_matches!(&outcomes, (Ok(()), Err(error)) | (Err(error), Ok(())) if is_deadlock(error));
 }

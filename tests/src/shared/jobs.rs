@@ -1,6 +1,7 @@
 //! Jobs and leaders whose processes are killed, and jobs that an operator pauses.
 
 use std::{
+    assert_matches,
     collections::HashSet,
     future::pending,
     time::{Duration, UNIX_EPOCH},
@@ -83,7 +84,7 @@ pub async fn a_stopped_job_runs_again_only_after_its_pause(server: &dyn Server) 
     };
     let (harmful, (waited, stopped)) = soon("the run stops", async { join!(harmful, stop) }).await;
     assert!(stopped.expect("a pause").is_told_to_stop);
-    assert!(matches!(harmful, Err(LockError::Lost { .. })), "{harmful:?}");
+    assert_matches!(harmful, Err(LockError::Lost { .. }));
     assert_eq!(waited.expect("a store"), Once::Paused);
 
     let job = operator.job("report");

@@ -1,6 +1,6 @@
 //! Administration: availability, inspection, and breaking a lock that another process holds.
 
-use std::{future::pending, time::Duration};
+use std::{assert_matches, future::pending, time::Duration};
 
 use tasklock::{
     LockError, Locker, LossReason, MemoryLock, Renew, Ttl,
@@ -20,17 +20,17 @@ async fn availability_reports_when_a_lock_becomes_free() {
     assert_eq!(there.availability("job", S(9)).await.unwrap(), Availability::Free);
     let guard = here.key("job").ttl(S(10)).acquire().await.unwrap();
     let status = there.availability("job", S(9)).await.unwrap();
-    assert!(matches!(&status, Availability::ExpiresLater(by) if by.token == Some(guard.fencing_token())), "{status:?}");
-    assert!(matches!(there.availability("job", S(10)).await.unwrap(), Availability::ExpiresInTime(_)));
+    assert_matches!(&status, Availability::ExpiresLater(by) if by.token == Some(guard.fencing_token()));
+    assert_matches!(there.availability("job", S(10)).await.unwrap(), Availability::ExpiresInTime(_));
     drop(guard);
     let _endless = here.key("job").ttl(Ttl::Never).acquire().await.unwrap();
-    assert!(matches!(there.availability("job", Duration::MAX).await.unwrap(), Availability::NoKnownExpiry(_)));
+    assert_matches!(there.availability("job", Duration::MAX).await.unwrap(), Availability::NoKnownExpiry(_));
     // Readers share the lock. It becomes free when the last of their leases expires.
     let _short = here.rw("doc").reader().ttl(S(5)).acquire().await.unwrap();
     let _long = here.rw("doc").reader().ttl(S(50)).acquire().await.unwrap();
-    assert!(matches!(there.availability("doc", S(20)).await.unwrap(), Availability::ExpiresLater(_)));
-    assert!(matches!(there.availability("doc", S(50)).await.unwrap(), Availability::ExpiresInTime(_)));
-    assert!(matches!(there.availability("", S(1)).await, Err(LockError::InvalidKey(_))));
+    assert_matches!(there.availability("doc", S(20)).await.unwrap(), Availability::ExpiresLater(_));
+    assert_matches!(there.availability("doc", S(50)).await.unwrap(), Availability::ExpiresInTime(_));
+    assert_matches!(there.availability("", S(1)).await, Err(LockError::InvalidKey(_)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -51,8 +51,8 @@ async fn many_keys_are_inspected_at_once() {
         assert_eq!((key.name(), state.is_free()), (keys[number].as_str(), number % 3 != 0), "{number}");
     }
     faults.always(Op::Inspect, Fault::Refuse);
-    assert!(matches!(lock.inspect_all(&keys).await, Err(LockError::Backend(_))));
-    assert!(matches!(lock.inspect_all(Vec::<&str>::new()).await, Err(LockError::InvalidOption(_))));
+    assert_matches!(lock.inspect_all(&keys).await, Err(LockError::Backend(_)));
+    assert_matches!(lock.inspect_all(Vec::<&str>::new()).await, Err(LockError::InvalidOption(_)));
 }
 
 /// A lock is stale if its lease has not been renewed for the given time. The age of the lock does not matter.
@@ -110,7 +110,7 @@ async fn only_stale_leases_of_a_shared_lock_are_broken() {
 async fn a_store_without_revocation_reports_unsupported() {
     let lock = Locker::new(Script::new(|_| AcquireReply::Busy(Busy::default()))).unwrap();
     for broken in [lock.break_if_stale("job", S(1)).await, lock.break_lock("job").await] {
-        assert!(matches!(broken, Err(LockError::Unsupported { backend: "script", .. })), "{broken:?}");
+        assert_matches!(broken, Err(LockError::Unsupported { backend: "script", .. }));
     }
 }
 

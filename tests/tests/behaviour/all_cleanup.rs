@@ -1,6 +1,6 @@
 //! A script exits after its `all` has failed, so the other keys must be free by then.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use tasklock::{
     LockError, Locker, MemoryLock, ReleaseMode, RetryPolicy, Wait,
@@ -66,7 +66,7 @@ async fn the_call_waits_at_most_two_seconds_for_the_releases() {
         }
         let start = Instant::now();
         let outcome = lock.all(KEYS).ttl(S(3)).release_mode(release).wait(S(2)).acquire().await;
-        assert!(matches!(outcome, Err(LockError::Timeout { waited, .. }) if waited.as_secs() == 2), "{outcome:?}");
+        assert_matches!(outcome, Err(LockError::Timeout { waited, .. }) if waited.as_secs() == 2);
         assert_eq!(start.elapsed().as_secs(), seconds, "{release:?}, outage: {is_outage}");
     }
 }

@@ -1,6 +1,6 @@
 //! `Locker::any`: acquires one free key out of several.
 
-use std::{collections::HashSet, pin::pin, time::Duration};
+use std::{assert_matches, collections::HashSet, pin::pin, time::Duration};
 
 use tasklock::{
     LockError, Locker, MemoryLock, Wait,
@@ -25,16 +25,16 @@ async fn each_worker_gets_a_different_key() {
     assert_eq!(names.len(), 4);
     let any = here.any(["a", "b", "c", "d"]);
     assert!(any.acquire_if_free().await.unwrap().is_none());
-    assert!(matches!(any.clone().wait(Wait::Try).acquire().await, Err(LockError::Held { holder: Some(_), .. })));
+    assert_matches!(any.clone().wait(Wait::Try).acquire().await, Err(LockError::Held { holder: Some(_), .. }));
     let free = held.pop().unwrap();
     let name = free.key().name().to_owned();
     drop(free);
     let found = any.synchronized_with(|lease| async move { lease.key().name().to_owned() }).await.unwrap();
     assert_eq!(found, name);
-    assert!(matches!(here.any(Vec::<&str>::new()).acquire().await, Err(LockError::InvalidOption(_))));
-    assert!(matches!(here.any(["a", ""]).acquire_if_free().await, Err(LockError::InvalidKey(_))));
+    assert_matches!(here.any(Vec::<&str>::new()).acquire().await, Err(LockError::InvalidOption(_)));
+    assert_matches!(here.any(["a", ""]).acquire_if_free().await, Err(LockError::InvalidKey(_)));
     let short = here.any(["x"]).ttl(MS(1));
-    assert!(matches!(short.acquire_if_free().await, Err(LockError::InvalidOption(_))));
+    assert_matches!(short.acquire_if_free().await, Err(LockError::InvalidOption(_)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -103,10 +103,7 @@ async fn a_call_can_wait_for_hundreds_of_keys() {
     }
     let any = lock.any(&keys);
     let outcome = any.clone().wait(S(10)).acquire().await;
-    assert!(
-        matches!(outcome, Err(LockError::Timeout { waited, holder: Some(_), .. }) if waited >= S(10)),
-        "{outcome:?}"
-    );
+    assert_matches!(outcome, Err(LockError::Timeout { waited, holder: Some(_), .. }) if waited >= S(10));
     // For each key: one try, one request to wait, and then one poll per second.
     let attempts = faults.count(Op::TryAcquire);
     assert!(attempts <= 300 * 13, "{attempts} calls to the store");
@@ -133,8 +130,8 @@ async fn an_outage_is_not_contention() {
     let (lock, faults, _) = faulty_with(|builder| builder.patience(S(2)));
     faults.always(Op::TryAcquire, Fault::Refuse);
     let any = lock.any(["a", "b"]);
-    assert!(matches!(any.acquire_if_free().await, Err(LockError::Backend(_))));
-    assert!(matches!(any.acquire().await, Err(LockError::Backend(_))));
+    assert_matches!(any.acquire_if_free().await, Err(LockError::Backend(_)));
+    assert_matches!(any.acquire().await, Err(LockError::Backend(_)));
 }
 
 /// One time limit covers the first tries and the wait after them.
@@ -173,7 +170,7 @@ async fn a_hung_store_does_not_exceed_the_time_limit() {
         faults.always(Op::TryAcquire, Fault::Hang);
         let start = Instant::now();
         let outcome = lock.any(["a", "b"]).wait(S(1)).acquire().await;
-        assert!(matches!(outcome, Err(LockError::Backend(_))), "{answered}: {outcome:?}");
+        assert_matches!(outcome, Err(LockError::Backend(_)), "{answered}: {outcome:?}");
         assert!((S(1)..=MS(1_005)).contains(&start.elapsed()), "{answered}: {:?}", start.elapsed());
     }
 }
@@ -184,7 +181,7 @@ async fn a_deadlock_is_reported_if_no_other_key_can_become_free() {
     let there = lock.acquire("b").await.unwrap();
     let inside = lock.synchronized("a", async {
         let only = lock.any(["a"]).acquire().await;
-        assert!(matches!(only, Err(LockError::WouldDeadlock { .. })), "{only:?}");
+        assert_matches!(only, Err(LockError::WouldDeadlock { .. }));
         let any = lock.any(["a", "b"]);
         let (found, ()) = tokio::join!(any.acquire(), async {
             tokio::time::sleep(S(1)).await;

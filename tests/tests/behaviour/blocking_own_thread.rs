@@ -1,6 +1,7 @@
 //! The thread of a blocking locker, if the program uses that locker through `as_async`, as the macro does.
 
 use std::{
+    assert_matches,
     panic::{AssertUnwindSafe, catch_unwind},
     thread,
     time::Duration,
@@ -78,7 +79,7 @@ fn only_a_panic_waits_for_the_release_of_a_converted_locker() {
             thread::sleep(MS(1));
         }
     });
-    assert!(matches!(lost, Err(LockError::Lost { .. })), "{lost:?}");
+    assert_matches!(lost, Err(LockError::Lost { .. }));
 
     faults.always(Op::Release, Fault::DelayRequest(MS(50)));
     drop(lock.acquire("probe").unwrap());

@@ -1,6 +1,7 @@
 //! Blocking calls work on all threads that do not run tasks of a tokio runtime.
 
 use std::{
+    assert_matches,
     cell::RefCell,
     future::poll_fn,
     panic,
@@ -197,7 +198,7 @@ fn a_runtime_that_shuts_down_ends_the_wait() {
         // This waits until the blocked thread has returned.
         drop(runtime);
         let outcome = futures_executor::block_on(waiting).unwrap();
-        assert!(matches!(outcome, (Err(LockError::ShutDown), Err(LockError::ShutDown))), "{outcome:?}");
+        assert_matches!(outcome, (Err(LockError::ShutDown), Err(LockError::ShutDown)));
         drop(held);
     }
     assert!(!panicked.load(Ordering::SeqCst));

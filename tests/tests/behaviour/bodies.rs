@@ -1,6 +1,7 @@
 //! Bodies that run under a lock: cancellation, nested locks, and the default locker.
 
 use std::{
+    assert_matches,
     future::pending,
     sync::{
         Arc,
@@ -35,8 +36,8 @@ async fn values_and_errors() {
     let nested: Result<Result<u8, &str>, LockError> = lock.synchronized("job", async { Err("no") }).await;
     assert_eq!(nested.unwrap(), Err("no"));
     let flat = async |key, result| -> Result<u8, AppError> { lock.synchronized(key, async { result }).await? };
-    assert!(matches!(flat("job", Err(AppError::Other("no"))).await, Err(AppError::Other("no"))));
-    assert!(matches!(flat("", Ok(1)).await, Err(AppError::Lock(LockError::InvalidKey(_)))));
+    assert_matches!(flat("job", Err(AppError::Other("no"))).await, Err(AppError::Other("no")));
+    assert_matches!(flat("", Ok(1)).await, Err(AppError::Lock(LockError::InvalidKey(_))));
     let token = lock.synchronized_with("job", |lease| async move { lease.fencing_token() }).await.unwrap();
     let later = lock.acquire("job").await.unwrap().fencing_token();
     assert!(later > token);
@@ -127,7 +128,7 @@ async fn a_task_that_waits_for_its_own_lock_gets_an_error() {
     lock.synchronized("a", async {
         lock.synchronized("b", async {
             let error = lock.acquire("a").await.unwrap_err();
-            assert!(matches!(&error, LockError::WouldDeadlock { key } if key.name() == "a"), "{error}");
+            assert_matches!(&error, LockError::WouldDeadlock { key } if key.name() == "a");
             assert!(lock.synchronized("b", async {}).await.is_err());
             // A try never waits, so it is no deadlock. Another locker may use another store.
             assert!(lock.acquire_if_free("a").await.unwrap().is_none());
@@ -169,11 +170,11 @@ async fn scopes() {
 #[test]
 fn the_default_is_installed_once() {
     let body = async {
-        assert!(matches!(default_locker(), Err(LockError::NoLocker)));
+        assert_matches!(default_locker(), Err(LockError::NoLocker));
         install_default(other(&MemoryLock::new())).unwrap();
         assert!(default_locker().is_ok());
         let again = install_default(other(&MemoryLock::new()));
-        assert!(matches!(again, Err(LockError::DefaultInstalled)));
+        assert_matches!(again, Err(LockError::DefaultInstalled));
     };
     in_own_process(|_| {}, || Runtime::new().unwrap().block_on(body));
 }
@@ -234,12 +235,12 @@ fn blocking_view_of_a_locker() {
     let lock = runtime.block_on(async { other(&MemoryLock::new()) });
     let view = lock.blocking();
     let error = view.synchronized("job", || view.acquire("job").unwrap_err()).unwrap();
-    assert!(matches!(error, LockError::WouldDeadlock { .. }), "{error}");
+    assert_matches!(error, LockError::WouldDeadlock { .. });
     drop(view.acquire("job").unwrap());
     assert_eq!(view.shutdown().unwrap().lost, 0);
-    assert!(matches!(view.acquire("job"), Err(LockError::ShutDown)));
+    assert_matches!(view.acquire("job"), Err(LockError::ShutDown));
     drop(runtime);
-    assert!(matches!(view.acquire("job"), Err(LockError::ShutDown)));
+    assert_matches!(view.acquire("job"), Err(LockError::ShutDown));
 }
 
 #[tokio::test]

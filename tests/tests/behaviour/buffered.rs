@@ -1,6 +1,6 @@
 //! Acquisitions in a buffered stream, which polls none of them while its consumer works on a result.
 
-use std::{pin::pin, time::Duration};
+use std::{assert_matches, pin::pin, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use tasklock::{
@@ -40,7 +40,7 @@ async fn a_grant_that_was_taken_back_earns_one_attempt_after_the_wait() {
     let _held = other(&store).acquire_if_free("job").await.unwrap().expect("the grant was taken back");
     let start = Instant::now();
     let outcome = call.await;
-    assert!(matches!(outcome, Err(LockError::Timeout { waited, .. }) if waited.as_secs() == 6), "{outcome:?}");
+    assert_matches!(outcome, Err(LockError::Timeout { waited, .. }) if waited.as_secs() == 6);
     assert_eq!((faults.count(Op::TryAcquire), start.elapsed().as_secs()), (2, 0));
 }
 
@@ -54,7 +54,7 @@ async fn the_attempt_after_the_wait_has_the_same_time_limit() {
     assert!(!poll_once(call.as_mut()));
     sleep(S(6)).await;
     let start = Instant::now();
-    assert!(matches!(call.await, Err(LockError::Backend(_))));
+    assert_matches!(call.await, Err(LockError::Backend(_)));
     assert_eq!(start.elapsed().as_secs(), 3);
 }
 

@@ -1,6 +1,7 @@
 //! Work that tasklock cancels loses nothing: its guards get the `lock_delay`, and a shutdown lets a job finish.
 
 use std::{
+    assert_matches,
     future::{Future, pending},
     time::Duration,
 };
@@ -166,7 +167,7 @@ async fn a_shutdown_rejects_no_task_of_a_running_job() {
     let job = lock.once("billing", DAY);
     let (billed, drained, (waiter, rejected_at)) = tokio::join!(job.run_result(bill_all), shutdown, unrelated);
     assert_eq!((billed.unwrap(), drained.lost), (Once::Ran(20), 0));
-    assert!(matches!(waiter, Err(LockError::ShutDown)), "{waiter:?}");
+    assert_matches!(waiter, Err(LockError::ShutDown));
     assert_eq!(rejected_at, MS(2_000), "the end of the job rejects new work");
 }
 
@@ -235,7 +236,7 @@ async fn a_job_that_reaches_its_max_hold_returns_after_its_release() {
             (0..waiters).map(|_| tokio::spawn(lock.key("job").synchronized(sleep(MS(1))))).collect::<Vec<_>>()
         };
         let (cut, _waiters) = tokio::join!(job.run(pending::<()>()), enqueue);
-        assert!(matches!(cut, Err(LockError::Lost { reason: LossReason::MaxHold, .. })), "{cut:?}");
+        assert_matches!(cut, Err(LockError::Lost { reason: LossReason::MaxHold, .. }));
         assert!((MS(150) + DELAY..MS(200) + DELAY).contains(&start.elapsed()), "{:?}", start.elapsed());
         assert!(waiters > 0 || other(&store).inspect("job").await.unwrap().is_free());
     }

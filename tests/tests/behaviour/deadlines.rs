@@ -1,6 +1,6 @@
 //! Edge cases of deadlines, extensions and time limits.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use tasklock::{
     LockError, Locker, LossReason, MemoryLock, OnLost, Renew, RetryPolicy, Ttl, Wait,
@@ -223,7 +223,7 @@ async fn a_body_with_a_maximum_hold_cannot_wait_for_itself() {
     let (lock, _, _) = faulty();
     let outer = lock.key("job").max_hold(S(5)).on_lost(OnLost::Finish);
     let inner = outer.synchronized(async { lock.acquire("job").await.map(drop) }).await.unwrap();
-    assert!(matches!(inner, Err(LockError::WouldDeadlock { .. })), "{inner:?}");
+    assert_matches!(inner, Err(LockError::WouldDeadlock { .. }));
 }
 
 /// A task that is polled inside a body does not hold the lock of that body.

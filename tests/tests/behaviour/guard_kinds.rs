@@ -1,6 +1,7 @@
 //! Every kind of guard follows the same rules. `memory:` answers at once and would hide a fault, so this store is slow.
 
 use std::{
+    assert_matches,
     cell::{Cell, OnceCell},
     ops::Deref,
     sync::Arc,
@@ -210,7 +211,7 @@ async fn a_body_is_not_resumed_after_a_shorter_extension_and_a_pause() {
     borrowed.get().unwrap().extend(MS(2_000)).await.unwrap();
     poll_once(std::pin::pin!(advance(MS(3_000))));
     let outcome: Option<Result<(), _>> = call.now_or_never();
-    assert!(matches!(outcome, Some(Err(tasklock::LockError::Lost { .. }))), "{outcome:?}");
+    assert_matches!(outcome, Some(Err(tasklock::LockError::Lost { .. })));
     assert_eq!(polls.get(), 2);
 }
 

@@ -1,6 +1,7 @@
 //! Hand-off: a process passes its lease to its next local waiter.
 
 use std::{
+    assert_matches,
     pin::pin,
     sync::{
         Arc,
@@ -380,6 +381,6 @@ async fn a_waiter_that_cancels_during_the_hand_off() {
     drop(held);
     drop(next);
     let outcome = timeout(Duration::from_secs(600), elsewhere).await;
-    assert!(matches!(outcome, Ok(Ok(Ok(_)))), "{outcome:?}");
+    assert_matches!(outcome, Ok(Ok(Ok(_))));
     assert!(started.elapsed() < Duration::from_millis(500), "after {:?}", started.elapsed());
 }

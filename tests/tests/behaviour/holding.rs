@@ -1,6 +1,6 @@
 //! What a holder learns about the cause of a loss.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use tasklock::{
     LockError, Locker, LossReason, MemoryLock, Renew,
@@ -71,7 +71,7 @@ async fn our_own_timeout_does_not_replace_the_error_of_the_store() {
     ];
     assert!(errors.iter().all(|error| error.to_string().contains("injected: not sent")), "{errors:#?}");
     for error in &errors[1..] {
-        assert!(matches!(error, LockError::Backend(error) if error.applied() == Applied::Unknown), "{error:?}");
+        assert_matches!(error, LockError::Backend(error) if error.applied() == Applied::Unknown);
     }
 }
 

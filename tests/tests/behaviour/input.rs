@@ -1,6 +1,6 @@
 //! Invalid input returns a typed error that names the value and the limit.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use tasklock::{
     Demand, Fencing, LockError, Locker, LockerBuilder, MemoryLock, Reach, Renew, RetryPolicy, Ttl, Wait,
@@ -32,7 +32,7 @@ async fn keys() {
         ];
         for outcome in outcomes {
             let error = outcome.unwrap_err();
-            assert!(matches!(error, LockError::InvalidKey(_)), "{key:?}: {error:?}");
+            assert_matches!(error, LockError::InvalidKey(_), "{key:?}: {error:?}");
             assert!(error.to_string().contains(says), "{key:?}: {error}");
             assert!(!error.is_retryable() && !error.is_contended());
         }
@@ -52,7 +52,7 @@ async fn times() {
             error.to_string().contains("between 50 ms and 24 h") && error.to_string().contains(&format!("{ttl:?}")),
             "{error}"
         );
-        assert!(matches!(builder().ttl(ttl).build(), Err(LockError::InvalidOption(_))));
+        assert_matches!(builder().ttl(ttl).build(), Err(LockError::InvalidOption(_)));
     }
     for ttl in [ms(50), Duration::from_secs(86_400)] {
         drop(lock.key("job").ttl(ttl).acquire().await.unwrap());
@@ -69,7 +69,7 @@ async fn times() {
         builder().retry(RetryPolicy::default().factor(0.5)),
         builder().retry(RetryPolicy::default().max_attempts(0)),
     ] {
-        assert!(matches!(wrong.build(), Err(LockError::InvalidOption(_))));
+        assert_matches!(wrong.build(), Err(LockError::InvalidOption(_)));
     }
     assert!(lock.inspect("job").await.unwrap().is_free());
 }
@@ -78,7 +78,7 @@ async fn times() {
 async fn prefixes() {
     for prefix in ["a:b", "a b", "ä", &"x".repeat(65), "a\n"] {
         let error = builder().prefix(prefix).build().unwrap_err();
-        assert!(matches!(error, LockError::InvalidKey(InvalidKey::Prefix { .. })), "{error}");
+        assert_matches!(error, LockError::InvalidKey(InvalidKey::Prefix { .. }));
     }
     let store = MemoryLock::new();
     let with = |prefix: &str| Locker::builder(store.clone()).prefix(prefix).build().unwrap();
@@ -92,7 +92,7 @@ async fn prefixes() {
 #[tokio::test]
 async fn demands() {
     let error = builder().demand(Demand::new().reach(Reach::Cluster)).build().unwrap_err();
-    assert!(matches!(error, LockError::Unsupported { backend: "memory", .. }), "{error}");
+    assert_matches!(error, LockError::Unsupported { backend: "memory", .. });
     assert!(error.to_string().contains("Cluster") && error.to_string().contains("Process"), "{error}");
     assert!(builder().demand(Demand::new().fencing(Fencing::Strong).notifies().fair().server_expiry()).build().is_ok());
 }
@@ -162,7 +162,7 @@ async fn the_error_for_an_invalid_address_shows_a_valid_one() {
         ("'redis://localhost'", "write it without them"),
     ] {
         let error = connect(text).await.unwrap_err();
-        assert!(matches!(error, LockError::InvalidUrl(_)), "{text}: {error:?}");
+        assert_matches!(error, LockError::InvalidUrl(_), "{text}: {error:?}");
         let error = error.to_string();
         assert!(error.contains(says) && error.len() < 135, "{text}: {error}");
     }
@@ -224,7 +224,7 @@ async fn a_program_keeps_a_scheme_that_tasklock_has_gained() {
 
 #[tokio::test]
 async fn no_locker() {
-    assert!(matches!(default_locker(), Err(LockError::NoLocker)));
+    assert_matches!(default_locker(), Err(LockError::NoLocker));
     let inside = tasklock::scope(builder().build().unwrap(), async { default_locker().is_ok() }).await;
     assert!(inside);
     assert!(default_locker().unwrap_err().to_string().contains("install_default"));

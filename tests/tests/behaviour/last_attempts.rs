@@ -1,6 +1,7 @@
 //! A polling waiter makes a last attempt shortly before its wait ends.
 
 use std::{
+    assert_matches,
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
     time::Duration,
 };
@@ -53,7 +54,7 @@ impl Scene {
 
     async fn times_out(&self, waiter: JoinHandle<Result<(), LockError>>) {
         let outcome = waiter.await.unwrap();
-        assert!(matches!(outcome, Err(LockError::Timeout { .. })), "{outcome:?}");
+        assert_matches!(outcome, Err(LockError::Timeout { .. }));
         assert_eq!(self.start.elapsed().as_millis() / 10, WAIT.as_millis() / 10);
     }
 

@@ -1,6 +1,6 @@
 //! Elections of a leader.
 
-use std::{future::pending, time::Duration};
+use std::{assert_matches, future::pending, time::Duration};
 
 use tasklock::{
     LockError, LossReason, OnLost,
@@ -42,7 +42,7 @@ impl Candidate {
     async fn stop(self) {
         self.stop.cancel();
         self.campaign.await.unwrap().unwrap();
-        assert!(matches!(*self.status.borrow(), Leadership::Idle));
+        assert_matches!(*self.status.borrow(), Leadership::Idle);
     }
 }
 
@@ -129,7 +129,7 @@ async fn a_campaign_survives_an_outage() {
     candidate.leads().await;
     faults.always(Op::TryAcquire, Fault::Fatal);
     lose(&lock, "billing", LossReason::Expired);
-    assert!(matches!(candidate.campaign.await.unwrap(), Err(LockError::Backend(_))), "a retry cannot help");
+    assert_matches!(candidate.campaign.await.unwrap(), Err(LockError::Backend(_)), "a retry cannot help");
 }
 
 #[tokio::test]
@@ -140,7 +140,7 @@ async fn a_locker_that_shuts_down_ends_its_campaigns() {
     lock.shutdown().await;
     candidate.campaign.await.unwrap().unwrap();
     let wrong = lock.leader("").until(pending::<()>()).run(|_| async {}).await;
-    assert!(matches!(wrong, Err(LockError::InvalidKey(_))), "{wrong:?}");
+    assert_matches!(wrong, Err(LockError::InvalidKey(_)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -154,7 +154,7 @@ async fn step_down_returns_when_the_campaign_ends() {
     candidate.campaign.abort();
     moved.await.unwrap();
     candidate.leader.step_down().await;
-    assert!(matches!(*candidate.status.borrow(), Leadership::Idle));
+    assert_matches!(*candidate.status.borrow(), Leadership::Idle);
 }
 
 #[tokio::test(start_paused = true)]

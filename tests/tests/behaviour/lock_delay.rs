@@ -1,6 +1,7 @@
 //! `lock_delay`: the lock of a body that was cancelled halfway stays taken, so that its last write can land.
 
 use std::{
+    assert_matches,
     future::{Future, pending},
     panic::AssertUnwindSafe,
     sync::{
@@ -153,8 +154,8 @@ async fn a_shutdown_lets_a_body_finish_and_take_further_locks() {
     };
     let start = Instant::now();
     let (transfer, drained, new_work) = tokio::join!(transfer, shutdown, new_work);
-    assert!(matches!(transfer, Ok(Ok(()))), "{transfer:?}");
-    assert!(matches!(new_work, [Err(LockError::ShutDown), Err(LockError::ShutDown)]), "{new_work:?}");
+    assert_matches!(transfer, Ok(Ok(())));
+    assert_matches!(new_work, [Err(LockError::ShutDown), Err(LockError::ShutDown)]);
     assert_eq!((drained.lost, start.elapsed()), (0, MS(3_000)));
     assert!(store.is_empty(), "{store:?}");
 }

@@ -1,6 +1,6 @@
 //! Readers, writers and semaphores in the public API. The conformance suite tests them for each backend.
 
-use std::{pin::pin, time::Duration};
+use std::{assert_matches, pin::pin, time::Duration};
 
 use tasklock::{
     Demand, FencingToken, LockError, Locker, LossReason, MemoryLock, Renew, Wait,
@@ -45,11 +45,11 @@ async fn the_first_call_reports_bad_input() {
     let lock = lock();
     let none = lock.semaphore("doc", 0).acquire().await.unwrap_err();
     assert_eq!(none.to_string(), "permits = 0: must be at least 1");
-    assert!(matches!(lock.rw("").read().await, Err(LockError::InvalidKey(_))));
-    assert!(matches!(lock.semaphore("", 1).acquire_if_free().await, Err(LockError::InvalidKey(_))));
+    assert_matches!(lock.rw("").read().await, Err(LockError::InvalidKey(_)));
+    assert_matches!(lock.semaphore("", 1).acquire_if_free().await, Err(LockError::InvalidKey(_)));
     let short = lock.rw("doc").ttl(Duration::from_millis(1));
-    assert!(matches!(short.read().await, Err(LockError::InvalidOption(_))));
-    assert!(matches!(short.write().await, Err(LockError::InvalidOption(_))));
+    assert_matches!(short.read().await, Err(LockError::InvalidOption(_)));
+    assert_matches!(short.write().await, Err(LockError::InvalidOption(_)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -57,13 +57,13 @@ async fn options_apply_to_readers_and_writers() {
     let (lock, _, store) = faulty();
     let doc = lock.rw("doc").wait(S(2));
     let writer = other(&store).acquire("doc").await.unwrap();
-    assert!(matches!(doc.read().await, Err(LockError::Timeout { waited, .. }) if waited >= S(2)));
-    assert!(matches!(doc.write().await, Err(LockError::Timeout { waited, .. }) if waited >= S(2)));
+    assert_matches!(doc.read().await, Err(LockError::Timeout { waited, .. }) if waited >= S(2));
+    assert_matches!(doc.write().await, Err(LockError::Timeout { waited, .. }) if waited >= S(2));
     drop(writer);
     until_quiet(&lock).await;
     let slots = lock.semaphore("doc", 1).wait(Wait::Try);
     let _one = slots.acquire().await.unwrap();
-    assert!(matches!(slots.acquire().await, Err(LockError::Held { .. })));
+    assert_matches!(slots.acquire().await, Err(LockError::Held { .. }));
 }
 
 /// New readers, in this process and in others, do not starve a waiting writer.
@@ -124,7 +124,7 @@ async fn a_downgrade_survives_an_outage() {
     let (lock, faults, store) = faulty();
     let holder = lock.rw("doc").write().await.unwrap();
     faults.always(Op::Renew, Fault::Refuse);
-    assert!(matches!(holder.downgrade().await, Err(LockError::Backend(_))));
+    assert_matches!(holder.downgrade().await, Err(LockError::Backend(_)));
     let reader = other(&store).rw("doc");
     assert!(reader.read_if_free().await.unwrap().is_none());
     faults.clear();
@@ -136,10 +136,10 @@ async fn a_downgrade_survives_an_outage() {
 async fn an_upgrade_is_refused() {
     let doc = lock().rw("doc");
     let upgrade = doc.reader().synchronized(async { doc.write().await.map(drop) }).await.unwrap();
-    assert!(matches!(upgrade, Err(LockError::WouldDeadlock { .. })));
+    assert_matches!(upgrade, Err(LockError::WouldDeadlock { .. }));
     let lock = lock();
     let permit = lock.semaphore("slots", 2).acquire().await.unwrap();
-    assert!(matches!(permit.downgrade().await, Err(LockError::Unsupported { .. })));
+    assert_matches!(permit.downgrade().await, Err(LockError::Unsupported { .. }));
 }
 
 /// The store has no wait queue, so the locker must order its own tasks.

@@ -1,6 +1,7 @@
 //! Backends, observers and wakers that misbehave must not harm other locks.
 
 use std::{
+    assert_matches,
     future::Future,
     pin::Pin,
     sync::{
@@ -254,7 +255,7 @@ async fn a_panic_in_an_attempt_leaves_nothing() {
     let store = backend.inner.clone();
     let lock = Locker::new(backend).unwrap();
     let outcome = lock.acquire("job").await;
-    assert!(matches!(outcome, Err(LockError::Backend(_))), "{outcome:?}");
+    assert_matches!(outcome, Err(LockError::Backend(_)));
     until_quiet(&lock).await;
     assert!(store.is_empty(), "the lock was not released");
 }
@@ -359,7 +360,7 @@ fn a_replaced_waker_is_dropped_outside_of_the_store() {
                 owner,
                 now,
             );
-            assert!(matches!(store.try_acquire(&request).await, Ok(AcquireReply::Busy(_))));
+            assert_matches!(store.try_acquire(&request).await, Ok(AcquireReply::Busy(_)));
             let mut wait = Box::pin(store.wait(&request));
             let first = Waker::from(Arc::new(Curious(store.clone())));
             assert!(wait.as_mut().poll(&mut Context::from_waker(&first)).is_pending());

@@ -1,6 +1,6 @@
 //! Outages of the store: how long calls retry, how the log reports them, and what must not count as one.
 
-use std::{pin::pin, time::Duration};
+use std::{assert_matches, pin::pin, time::Duration};
 
 use tasklock::{
     LockError, Locker, Ttl, Wait,
@@ -46,7 +46,7 @@ async fn hundreds_of_failed_acquisitions_write_few_log_lines() {
     faults.clear();
     tokio::time::sleep(S(60)).await;
     let after = lines(&log).split_off(during.len());
-    assert!(matches!(&after[..], [line] if line.starts_with("INFO") && line.contains("answers again")), "{after:?}");
+    assert_matches!(&after[..], [line] if line.starts_with("INFO") && line.contains("answers again"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -109,7 +109,7 @@ async fn contention_after_a_cancelled_step_is_no_outage() {
     let all = lock.all(["a", "b"]);
     assert!(poll_times(pin!(all.acquire_if_free()), 1).await.is_none());
     let outcome = waiting.await.unwrap();
-    assert!(matches!(outcome, Err(LockError::Timeout { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(LockError::Timeout { .. }));
 }
 
 /// A call failed long ago, for a waiter that has left.
@@ -132,10 +132,7 @@ async fn an_old_failure_of_the_first_waiter_is_no_outage() {
     sleep(MS(1)).await;
     drop(first);
     let outcome = waiting.await.unwrap();
-    assert!(
-        matches!(outcome, Err(LockError::Timeout { .. })),
-        "after 10 minutes with a store that answers: {outcome:?}"
-    );
+    assert_matches!(outcome, Err(LockError::Timeout { .. }), "after 10 minutes with a store that answers: {outcome:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -194,7 +191,7 @@ async fn a_call_that_may_wait_retries_for_its_patience() {
             };
             let start = Instant::now();
             let outcome = reader.clone().synchronized(call).await.unwrap();
-            assert!(matches!(outcome, Err(LockError::Backend(_))), "{kind}, {wait:?}: {outcome:?}");
+            assert_matches!(outcome, Err(LockError::Backend(_)), "{kind}, {wait:?}: {outcome:?}");
             assert!(expected.contains(&start.elapsed()), "{kind}, {wait:?}: {:?}", start.elapsed());
         }
     }
@@ -239,7 +236,7 @@ async fn a_try_that_is_retried_gets_its_whole_ttl() {
 async fn any_makes_three_attempts_without_patience() {
     let (lock, faults, _) = faulty_with(|builder| builder.patience(Duration::ZERO));
     faults.always(Op::TryAcquire, Fault::Refuse);
-    assert!(matches!(lock.any(["a", "b"]).acquire().await, Err(LockError::Backend(_))));
+    assert_matches!(lock.any(["a", "b"]).acquire().await, Err(LockError::Backend(_)));
     assert_eq!(faults.count(Op::TryAcquire), 3);
 }
 

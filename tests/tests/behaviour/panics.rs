@@ -1,6 +1,7 @@
 //! Backends and wakers that panic. A panic affects one call, and no other lock.
 
 use std::{
+    assert_matches,
     future::Future as _,
     sync::{
         Arc,
@@ -74,7 +75,7 @@ async fn in_an_attempt_of_the_caller() {
     let first = tokio::spawn(async move { spoilt.acquire("job").await.map(drop) }).await;
     println!("first: {first:?}");
     let second = timeout(S(600), lock.acquire("job")).await;
-    assert!(matches!(second, Ok(Ok(_))), "{second:?}, {:?}", lock.stats());
+    assert_matches!(second, Ok(Ok(_)), "{second:?}, {:?}", lock.stats());
     drop(second);
     until_quiet(&lock).await;
     assert_eq!(lock.stats(), Stats::default());

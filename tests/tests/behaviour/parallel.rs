@@ -1,6 +1,7 @@
 //! A process requests several permits or pool members at once. Time is paused, and counts round trips.
 
 use std::{
+    assert_matches,
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering::Relaxed},
@@ -119,7 +120,7 @@ async fn a_crowd_has_one_position_and_delays_a_newcomer_by_two_holds_at_most() {
                 assert!(near.inspect("seats").await.unwrap().waiters <= Some(1), "{kept} kept");
             }
             let newcomer = timeout(2 * (HOLD + ROUND_TRIP), near.semaphore("seats", 100).acquire()).await;
-            assert!(matches!(newcomer, Ok(Ok(_))), "{kept} kept");
+            assert_matches!(newcomer, Ok(Ok(_)), "{kept} kept");
         }
     }
 }

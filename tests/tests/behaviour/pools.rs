@@ -1,6 +1,6 @@
 //! Pools in memory, also with faults and paused time.
 
-use std::{collections::HashSet, time::Duration};
+use std::{assert_matches, collections::HashSet, time::Duration};
 
 use tasklock::{
     Fairness, LockError, Locker, LossReason, MemoryLock, Ttl,
@@ -29,18 +29,18 @@ async fn the_first_call_reports_that_there_are_no_pools() {
 async fn names_are_checked_before_anything_is_changed() {
     let (lock, store) = memory();
     let pool = lock.pool("licences");
-    assert!(matches!(lock.pool("").acquire().await, Err(LockError::InvalidKey(InvalidKey::Empty))));
+    assert_matches!(lock.pool("").acquire().await, Err(LockError::InvalidKey(InvalidKey::Empty)));
     let long = "x".repeat(513);
     for bad in ["", "a\nb", &long] {
-        assert!(matches!(pool.assign(["a", bad]).await, Err(LockError::InvalidKey(_))), "{bad:?}");
-        assert!(matches!(pool.extend([bad]).await, Err(LockError::InvalidKey(_))));
-        assert!(matches!(pool.contains(bad).await, Err(LockError::InvalidKey(_))));
-        assert!(matches!(pool.clone().affinity(bad).acquire().await, Err(LockError::InvalidKey(_))));
-        assert!(matches!(pool.member(bad).acquire().await, Err(LockError::InvalidKey(_))));
+        assert_matches!(pool.assign(["a", bad]).await, Err(LockError::InvalidKey(_)), "{bad:?}");
+        assert_matches!(pool.extend([bad]).await, Err(LockError::InvalidKey(_)));
+        assert_matches!(pool.contains(bad).await, Err(LockError::InvalidKey(_)));
+        assert_matches!(pool.clone().affinity(bad).acquire().await, Err(LockError::InvalidKey(_)));
+        assert_matches!(pool.member(bad).acquire().await, Err(LockError::InvalidKey(_)));
     }
     assert!(store.is_empty());
     let wrong = pool.clone().ttl(Duration::ZERO).acquire().await;
-    assert!(matches!(wrong, Err(LockError::InvalidOption(_))), "{wrong:?}");
+    assert_matches!(wrong, Err(LockError::InvalidOption(_)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -51,7 +51,7 @@ async fn a_timeout_names_the_holder_whose_lease_expires_first() {
     let first = Locker::builder(store.clone()).owner_name("the first").build().unwrap();
     let guard = first.pool("licences").acquire().await.unwrap();
     let waited = pool.clone().wait(Duration::from_secs(2)).acquire().await.unwrap_err();
-    assert!(matches!(waited, LockError::Timeout { .. }), "{waited}");
+    assert_matches!(waited, LockError::Timeout { .. });
     assert!(waited.to_string().contains("the first") && waited.to_string().contains("licences"), "{waited}");
     assert!(pool.acquire_if_free().await.unwrap().is_none());
     // The error names the holder whose lease expires first, not the first holder.
@@ -63,7 +63,7 @@ async fn a_timeout_names_the_holder_whose_lease_expires_first() {
     short.release().await.unwrap();
     pool.shrink(["b"]).await.unwrap();
     let state = pool.inspect("a").await.unwrap().expect("a member");
-    assert!(matches!(state.availability(Duration::from_secs(60)), Availability::ExpiresInTime(_)));
+    assert_matches!(state.availability(Duration::from_secs(60)), Availability::ExpiresInTime(_));
     drop(guard);
     assert_eq!(pool.acquire().await.unwrap().member(), "a");
 }
@@ -95,7 +95,7 @@ async fn a_body_cannot_wait_for_the_member_it_holds() {
         pool.member("a").acquire().await.map(drop)
     };
     let inner = pool.member("a").synchronized(body).await.unwrap();
-    assert!(matches!(inner, Err(LockError::WouldDeadlock { .. })), "{inner:?}");
+    assert_matches!(inner, Err(LockError::WouldDeadlock { .. }));
     pool.clear().await.unwrap();
     assert!(store.is_empty());
 }
@@ -170,7 +170,7 @@ async fn a_member_without_expiry_is_held_until_its_release() {
     tokio::time::advance(Duration::from_secs(100_000)).await;
     tokio::time::sleep(Duration::from_secs(120)).await;
     let state = pool.inspect("a").await.unwrap().expect("a member");
-    assert!(matches!(state.availability(Duration::MAX), Availability::NoKnownExpiry(_)), "{state:?}");
+    assert_matches!(state.availability(Duration::MAX), Availability::NoKnownExpiry(_), "{state:?}");
     assert!(other(&store).pool("licences").acquire_if_free().await.unwrap().is_none());
     guard.release().await.unwrap();
     assert!(pool.acquire_if_free().await.unwrap().is_some());
@@ -200,7 +200,7 @@ async fn failed_changes_are_repeated() {
     let (lock, faults, _) = faulty();
     faults.always(Op::ChangePool, Fault::Refuse);
     let failed = lock.pool("licences").assign(["a"]).await.unwrap_err();
-    assert!(matches!(&failed, LockError::Backend(error) if error.applied() == Applied::No), "{failed}");
+    assert_matches!(&failed, LockError::Backend(error) if error.applied() == Applied::No);
     assert!(failed.is_retryable());
 }
 
@@ -215,7 +215,7 @@ async fn a_change_in_doubt_is_reported() {
         pool.assign(["a", "b"]).await.unwrap();
         faults.next(Op::ChangePool, fault);
         let unknown = pool.extend(["c"]).await.unwrap_err();
-        assert!(matches!(&unknown, LockError::Backend(error) if error.applied() == Applied::Unknown), "{unknown}");
+        assert_matches!(&unknown, LockError::Backend(error) if error.applied() == Applied::Unknown);
         let made_once = match fault {
             Fault::LoseReply => set(["a", "b", "c"]),
             _ => set(["a", "b"]),
@@ -229,7 +229,7 @@ async fn a_change_in_doubt_is_reported() {
         faults.next(Op::ChangePool, Fault::Refuse);
         faults.next(Op::ChangePool, fault);
         let unknown = pool.shrink(["a"]).await.unwrap_err();
-        assert!(matches!(&unknown, LockError::Backend(error) if error.applied() == Applied::Unknown), "{unknown}");
+        assert_matches!(&unknown, LockError::Backend(error) if error.applied() == Applied::Unknown);
     }
 }
 
@@ -287,8 +287,8 @@ async fn a_shutdown_ends_waits_and_leases() {
     };
     let (drained, ()) = tokio::join!(shutdown, dropped);
     assert_eq!((drained.lost, drained.left), (1, 0));
-    assert!(matches!(waiting.await.unwrap(), Err(LockError::ShutDown)));
-    assert!(matches!(pool.acquire().await, Err(LockError::ShutDown)));
+    assert_matches!(waiting.await.unwrap(), Err(LockError::ShutDown));
+    assert_matches!(pool.acquire().await, Err(LockError::ShutDown));
     let seen = other(&store).pool("licences").health().await.unwrap();
     assert_eq!((seen.locked, seen.free, seen.waiters), (0, 1, 0));
 }
@@ -302,7 +302,7 @@ async fn the_key_of_a_pool_is_no_lock_key() {
     let guard = pool.acquire().await.unwrap();
     let key = guard.key();
     let refused = |outcome: Result<(), LockError>, what: &str| {
-        assert!(matches!(&outcome, Err(LockError::InvalidKey(InvalidKey::Pool { .. }))), "{what}: {outcome:?}");
+        assert_matches!(&outcome, Err(LockError::InvalidKey(InvalidKey::Pool { .. })), "{what}: {outcome:?}");
         assert!(outcome.unwrap_err().to_string().contains("licences"), "{what}");
     };
     refused(lock.acquire(key).await.map(drop), "acquire");
@@ -332,7 +332,7 @@ async fn a_member_has_no_value() {
     pool.assign(["a"]).await.unwrap();
     let guard = pool.acquire().await.unwrap();
     let refused = guard.set_value("x", Duration::from_secs(30)).await;
-    assert!(matches!(refused, Err(LockError::Unsupported { .. })), "{refused:?}");
+    assert_matches!(refused, Err(LockError::Unsupported { .. }));
     assert!(guard.is_held(), "a refused call must not end the lease");
     assert_eq!(lock.value("licences").get().await.unwrap(), None);
 }

@@ -1,6 +1,6 @@
 //! The race finds each broken promise of a store, and blames no sound store.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{assert_matches, collections::BTreeSet, time::Duration};
 
 use tasklock::{
     LockError, Locker, LossReason, MemoryLock, Ttl,
@@ -81,7 +81,7 @@ async fn a_lease_that_the_store_forgets_is_a_violation() {
     assert!(other(&store).break_lock("doctor-race-held-7").await.unwrap());
     let report = after(SECOND, race).await;
     assert_eq!(contests_with(&report, ViolationKind::ForgottenLease), [Contest::Held].into(), "{report:#?}");
-    assert!(matches!(&report.losses[..], [loss] if loss.reason == LossReason::Revoked), "{report:#?}");
+    assert_matches!(&report.losses[..], [loss] if loss.reason == LossReason::Revoked, "{report:#?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -183,10 +183,8 @@ async fn a_race_that_has_seen_nothing_is_unchecked() {
 
     let _stale = other(&store).acquire("doctor-race-lock").await.unwrap();
     let blocked = after(SECOND, Race::start(clients_of(&store)).unwrap()).await;
-    assert!(
-        matches!(&blocked.gaps[..], [gap] if gap.starts_with("no client got the key") && gap.ends_with("(lock)")),
-        "{blocked:#?}"
-    );
+    assert_matches!(&blocked.gaps[..], [gap] if gap.starts_with("no client got the key") && gap.ends_with("(lock)"),
+        "{blocked:#?}");
 }
 
 #[tokio::test(start_paused = true)]

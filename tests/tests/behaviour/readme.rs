@@ -1,6 +1,6 @@
 //! The code in the README's table "I want to …".
 
-use std::{future::ready, time::Duration};
+use std::{assert_matches, future::ready, time::Duration};
 
 use tasklock::{FencingToken, LockError, Locker, blocking, locks, synchronized};
 use tokio::time::timeout;
@@ -66,7 +66,7 @@ async fn the_calls_work() -> Outcome {
     let skip_if_held = async |body: std::future::Ready<Outcome>| -> Outcome<bool> {
         Ok(lock.try_synchronized(key, body).await?.transpose()?.is_some())
     };
-    assert!(matches!(skip_if_held(ready(Err(LockError::ShutDown))).await, Err(LockError::ShutDown)));
+    assert_matches!(skip_if_held(ready(Err(LockError::ShutDown))).await, Err(LockError::ShutDown));
     let guard = lock.acquire(key).await?;
     assert!(!skip_if_held(ready(Ok(()))).await?);
     let earlier = guard.fencing_token();
@@ -79,16 +79,14 @@ async fn the_calls_work() -> Outcome {
     let token = lock.synchronized_with(key, async |lease| lease.fencing_token().get()).await?;
     assert!(token > earlier.get());
     let job = ready(Ok::<_, LockError>(3));
-    assert!(
-        matches!(lock.once(key, Duration::from_secs(86_400)).run_result(job).await?, locks::Once::Ran(value) if value == 3)
-    );
+    assert_matches!(lock.once(key, Duration::from_secs(86_400)).run_result(job).await?, locks::Once::Ran(value) if value == 3);
     let stop = tokio::time::sleep(duration);
     let work = |_| std::future::pending();
     #[allow(clippy::redundant_closure, reason = "the README shows that the argument is a closure")]
     let led = lock.leader(key).until(stop).run(|term| work(term)).await;
     let guard = lock.acquire(key).await?;
     let (_, ()) = tokio::join!(lock.shutdown(), async move { _ = guard.lost().await });
-    assert!(matches!(lock.acquire(key).await, Err(LockError::ShutDown)));
+    assert_matches!(lock.acquire(key).await, Err(LockError::ShutDown));
     led
 }
 
@@ -124,13 +122,11 @@ async fn the_options_work() -> Outcome {
     let test = async {
         let reader = other.rw("team=acme").read().await?;
         read("acme").await?;
-        assert!(
-            matches!(limited("acme", duration).await, Err(LockError::Timeout { waited, .. }) if waited == duration)
-        );
+        assert_matches!(limited("acme", duration).await, Err(LockError::Timeout { waited, .. }) if waited == duration);
         let mut runs = 0;
         skipped("acme", &mut runs).await?;
         assert_eq!(runs, 0);
-        assert!(matches!(tried("acme").await, Err(LockError::Held { .. })));
+        assert_matches!(tried("acme").await, Err(LockError::Held { .. }));
         reader.release().await?;
         skipped("acme", &mut runs).await?;
         assert_eq!(runs, 1);

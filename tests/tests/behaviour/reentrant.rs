@@ -1,6 +1,7 @@
 //! Reentrant locks: their owner may acquire them again.
 
 use std::{
+    assert_matches,
     pin::pin,
     sync::{
         Arc,
@@ -56,7 +57,7 @@ async fn another_owner_waits() {
     let yours = lock.reentrant("job", "you");
     assert!(yours.acquire_if_free().await.unwrap().is_none());
     let error = yours.clone().wait(S(2)).acquire().await.unwrap_err();
-    assert!(matches!(&error, LockError::Timeout { holder: Some(by), .. } if by.owner.name() == "me"), "{error}");
+    assert_matches!(&error, LockError::Timeout { holder: Some(by), .. } if by.owner.name() == "me");
     assert!(lock.acquire_if_free("job").await.unwrap().is_none(), "a call without an owner must find the lock held");
     let elsewhere = other(&store).reentrant("job", "me");
     assert!(elsewhere.acquire_if_free().await.unwrap().is_none(), "another process entered the lock of the owner");
@@ -71,10 +72,10 @@ async fn invalid_input_is_reported() {
     let lock = Locker::new(MemoryLock::new()).unwrap();
     let nobody = lock.reentrant("job", "").acquire().await.unwrap_err();
     assert_eq!(nobody.to_string(), "owner = 0 bytes: must be 1 to 512 bytes long");
-    assert!(matches!(lock.reentrant("job", "x".repeat(513)).acquire().await, Err(LockError::InvalidOption(_))));
-    assert!(matches!(lock.reentrant("", "me").acquire().await, Err(LockError::InvalidKey(_))));
+    assert_matches!(lock.reentrant("job", "x".repeat(513)).acquire().await, Err(LockError::InvalidOption(_)));
+    assert_matches!(lock.reentrant("", "me").acquire().await, Err(LockError::InvalidKey(_)));
     let short = lock.reentrant("job", "me").ttl(MS(1));
-    assert!(matches!(short.acquire().await, Err(LockError::InvalidOption(_))));
+    assert_matches!(short.acquire().await, Err(LockError::InvalidOption(_)));
 }
 
 /// All tasks of one owner share one lease.
@@ -98,7 +99,7 @@ async fn tasks_of_one_owner_enter_together() {
     // A short time limit also applies while other tasks of the same owner wait.
     assert!(mine.acquire_if_free().await.unwrap().is_none());
     let outcome = mine.clone().wait(S(1)).acquire().await;
-    assert!(matches!(outcome, Err(LockError::Timeout { waited, .. }) if waited >= S(1)), "{outcome:?}");
+    assert_matches!(outcome, Err(LockError::Timeout { waited, .. }) if waited >= S(1));
     drop(blocker);
     let mut tokens = Vec::new();
     while let Some(token) = tasks.join_next().await {
@@ -259,7 +260,7 @@ async fn all_tasks_of_one_owner_report_an_outage_together() {
             tasks.spawn(async move { mine.acquire().await.map(drop) });
         }
         for outcome in tasks.join_all().await {
-            assert!(matches!(&outcome, Err(LockError::Backend(error)) if error.is_retryable()), "{outcome:?}");
+            assert_matches!(&outcome, Err(LockError::Backend(error)) if error.is_retryable());
         }
         assert!(start.elapsed() < S(13), "the tasks gave up one after the other: {:?}", start.elapsed());
         faults.clear();
@@ -280,7 +281,7 @@ async fn an_extension_applies_to_all_guards_of_an_owner() {
     assert!(outer.remaining() > S(290), "a value must have its own ttl");
     assert_eq!(other(&store).value("job").get().await.unwrap().as_deref(), Some("half done"));
     assert_eq!(faults.count(Op::Renew), 2);
-    assert!(matches!(outer.extend(MS(1)).await, Err(LockError::InvalidOption(_))));
+    assert_matches!(outer.extend(MS(1)).await, Err(LockError::InvalidOption(_)));
     testing::lose(&lock, "job", LossReason::Revoked);
     assert!(is_lost(&outer.extend(S(300)).await, LossReason::Revoked));
     assert!(is_lost(&outer.set_value("done", S(60)).await, LossReason::Revoked));
@@ -340,9 +341,9 @@ async fn a_body_can_enter_again_only_as_the_same_owner() {
         let inner = mine.synchronized(async { current().unwrap().fencing_token() }).await.unwrap();
         assert_eq!(outer, inner);
         let without = lock.acquire("job").await;
-        assert!(matches!(without, Err(LockError::WouldDeadlock { .. })), "{without:?}");
+        assert_matches!(without, Err(LockError::WouldDeadlock { .. }));
         let yours = lock.reentrant("job", "you").acquire().await;
-        assert!(matches!(yours, Err(LockError::WouldDeadlock { .. })), "{yours:?}");
+        assert_matches!(yours, Err(LockError::WouldDeadlock { .. }));
         7
     });
     assert_eq!(value.await.unwrap(), 7);

@@ -1,6 +1,6 @@
 //! Releases: on drop, in a panic, outside of a runtime, after its end, ten thousand at once, and during outages.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use tasklock::{
     Guard, LockError, Locker, LossReason, MemoryLock, ReleaseMode, Ttl,
@@ -205,7 +205,7 @@ fn awaited_by_another_executor() {
     let holder = runtime.block_on(lock.acquire("job")).unwrap();
     let patient = lock.key("job").wait(Duration::from_millis(20));
     let outcome = futures_executor::block_on(patient.acquire());
-    assert!(matches!(outcome, Err(LockError::Timeout { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(LockError::Timeout { .. }));
     futures_executor::block_on(holder.extend(Duration::from_secs(60))).unwrap();
     futures_executor::block_on(holder.release()).unwrap();
     let n = futures_executor::block_on(lock.synchronized("job", async { 7 })).unwrap();
@@ -223,7 +223,7 @@ fn after_a_short_lived_runtime() {
     let lost = guard.cancellation_token();
     drop(runtime);
     assert!(lost.is_cancelled() && is_lost(&guard.check(), LossReason::ShutDown));
-    assert!(matches!(futures_executor::block_on(lock.acquire("other")), Err(LockError::ShutDown)));
+    assert_matches!(futures_executor::block_on(lock.acquire("other")), Err(LockError::ShutDown));
 }
 
 /// Without a runtime, locks cannot be released. The log says so, and no call hangs.
@@ -243,16 +243,16 @@ fn after_the_runtime_is_gone() {
     assert!(is_lost(&guard.check(), LossReason::ShutDown));
     drop(guard);
     let outcome = futures_executor::block_on(release_later.release());
-    assert!(matches!(outcome, Ok(ReleaseOutcome::AlreadyLost)), "{outcome:?}");
+    assert_matches!(outcome, Ok(ReleaseOutcome::AlreadyLost));
     assert_eq!(store.len(), 2, "the locks stay until they expire");
     assert_eq!(log.count("not released"), 2, "{:?}", log.lines());
     assert_eq!(lock.stats(), Stats::default());
     let elsewhere = Runtime::new().unwrap();
     elsewhere.block_on(async {
-        assert!(matches!(lock.acquire("job").await, Err(LockError::ShutDown)));
-        assert!(matches!(lock.acquire_if_free("job").await, Err(LockError::ShutDown)));
-        assert!(matches!(lock.inspect("job").await, Err(LockError::ShutDown)));
-        assert!(matches!(lock.ping().await, Err(LockError::ShutDown)));
+        assert_matches!(lock.acquire("job").await, Err(LockError::ShutDown));
+        assert_matches!(lock.acquire_if_free("job").await, Err(LockError::ShutDown));
+        assert_matches!(lock.inspect("job").await, Err(LockError::ShutDown));
+        assert_matches!(lock.ping().await, Err(LockError::ShutDown));
         timeout(Duration::from_secs(20), lock.shutdown()).await.expect("the locker must have nothing to wait for");
     });
 }
@@ -275,7 +275,7 @@ fn a_waiter_gets_an_error_when_the_runtime_of_the_locker_ends() {
     });
     drop(runtime);
     let outcome = elsewhere.block_on(async { timeout(Duration::from_secs(20), waiter).await });
-    assert!(matches!(outcome.unwrap().unwrap(), Err(LockError::ShutDown)));
+    assert_matches!(outcome.unwrap().unwrap(), Err(LockError::ShutDown));
 }
 
 /// A refused extension has not reached the store, so the release is repeated for the first ttl only.
@@ -368,10 +368,10 @@ async fn a_synchronous_backend_releases_in_drop() {
 
 #[test]
 fn a_locker_needs_a_runtime_with_timers() {
-    assert!(matches!(Locker::new(MemoryLock::new()), Err(LockError::NoRuntime)));
+    assert_matches!(Locker::new(MemoryLock::new()), Err(LockError::NoRuntime));
     let bare = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let outcome = bare.block_on(async { Locker::new(Faulty::new(MemoryLock::new()).0) });
-    assert!(matches!(outcome, Err(LockError::NoRuntime)));
+    assert_matches!(outcome, Err(LockError::NoRuntime));
 }
 
 /// A thread is blocked while the release of another reader hangs. Each release has its own outcome.
@@ -390,5 +390,5 @@ async fn a_release_returns_its_own_outcome() {
     let mut hang = Box::pin(tokio::time::advance(Duration::from_secs(6)));
     let _ = poll_once(hang.as_mut());
     let outcome = long.release().await;
-    assert!(matches!(outcome, Ok(ReleaseOutcome::Released)), "{outcome:?}");
+    assert_matches!(outcome, Ok(ReleaseOutcome::Released));
 }

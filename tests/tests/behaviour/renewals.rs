@@ -1,6 +1,6 @@
 //! Renewal and loss: a holder never relies on its lease for longer than the store does.
 
-use std::{future::pending, time::Duration};
+use std::{assert_matches, future::pending, time::Duration};
 
 use tasklock::{
     LockError, Locker, LossReason, MemoryLock, Renew, Ttl,
@@ -154,7 +154,7 @@ async fn extending_by_hand() {
     assert!(guard.remaining() > Duration::from_secs(9));
     tokio::time::sleep(Duration::from_secs(9)).await;
     assert!(guard.is_held());
-    assert!(matches!(guard.extend(Duration::ZERO).await, Err(LockError::InvalidOption(_))));
+    assert_matches!(guard.extend(Duration::ZERO).await, Err(LockError::InvalidOption(_)));
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert!(is_lost(&guard.extend(TTL).await, LossReason::Expired));
 }

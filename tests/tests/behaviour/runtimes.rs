@@ -1,6 +1,7 @@
 //! Calls from runtimes that end or have no timers, and from outside of a runtime. The locker uses its own runtime.
 
 use std::{
+    assert_matches,
     cell::RefCell,
     future::Future as _,
     sync::{
@@ -32,7 +33,7 @@ fn awaited_in_a_runtime_without_timers() {
     let (lock, _, _store) = runtime.block_on(async { faulty() });
     let bare = Builder::new_current_thread().build().unwrap();
     let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| bare.block_on(lock.acquire("job")).is_ok()));
-    assert!(matches!(outcome, Ok(true)), "panicked");
+    assert_matches!(outcome, Ok(true), "panicked");
 }
 
 /// The runtime of the caller ends during the call. The runtime of the locker completes the call.
@@ -278,7 +279,7 @@ fn a_release_that_fails_while_the_runtime_ends() {
         }
         drop(runtime);
         let outcome = ends_within(S(15), move || releasing.join().unwrap());
-        assert!(matches!(outcome, Some(Err(_))), "None: hangs. {outcome:?}, {:?}", lock.stats());
+        assert_matches!(outcome, Some(Err(_)), "None: hangs. {outcome:?}, {:?}", lock.stats());
     }
 }
 

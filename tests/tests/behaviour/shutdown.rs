@@ -1,6 +1,6 @@
 //! `Locker::shutdown`: which tasks it notifies, what it waits for, and for how long.
 
-use std::{future::pending, pin::pin, time::Duration};
+use std::{assert_matches, future::pending, pin::pin, time::Duration};
 
 use tasklock::{
     LockError, Locker, LossReason, MemoryLock, Ttl,
@@ -49,9 +49,9 @@ async fn holders_and_waiters_are_notified_and_releases_awaited() {
     assert_eq!((drained.lost, drained.left, drained.unconfirmed), (2, 0, 0));
     assert!(store.is_empty(), "{store:?}");
     assert_eq!(guarded.await.unwrap(), LossReason::ShutDown);
-    assert!(matches!(waiting.await.unwrap(), Err(LockError::ShutDown)));
+    assert_matches!(waiting.await.unwrap(), Err(LockError::ShutDown));
     assert!(is_lost(&body.await.unwrap(), LossReason::ShutDown));
-    assert!(matches!(lock.acquire("job").await, Err(LockError::ShutDown)));
+    assert_matches!(lock.acquire("job").await, Err(LockError::ShutDown));
     assert_eq!(lock.shutdown().await.lost, 0, "a second shutdown must find nothing");
 }
 
@@ -267,6 +267,6 @@ async fn several_keys_are_not_granted_after_a_shutdown() {
     let [lock, next] = [(); 2].map(|()| Locker::new(files(folder.path())).unwrap());
     let both = lock.all(["a", "b"]);
     let (guards, _) = tokio::join!(both.acquire(), lock.shutdown());
-    assert!(matches!(guards, Err(LockError::ShutDown)), "{guards:?}");
+    assert_matches!(guards, Err(LockError::ShutDown));
     assert!(next.all(["a", "b"]).acquire_if_free().await.unwrap().is_some());
 }

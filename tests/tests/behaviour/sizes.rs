@@ -1,6 +1,6 @@
 //! A body is stored once, so that nested locks do not overflow the stack.
 
-use std::{future::pending, hint::black_box, thread, time::Duration};
+use std::{assert_matches, future::pending, hint::black_box, thread, time::Duration};
 
 use tasklock::{LockError, scope, synchronized, testing::until_quiet};
 use tasklock_tests::faulty;
@@ -117,7 +117,7 @@ fn nested_locks_around_a_large_body_fit_on_the_stack_of_a_worker() {
     };
     let run = || Builder::new_current_thread().enable_time().build().unwrap().block_on(nested);
     let outcome = thread::Builder::new().stack_size(2 << 20).spawn(run).unwrap().join();
-    assert!(matches!(outcome, Ok(Ok(Ok(Ok(()))))));
+    assert_matches!(outcome, Ok(Ok(Ok(Ok(())))));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,6 @@
 //! A store that answers late is not a store that is down.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use tasklock::{
     LockError, LossReason, Wait,
@@ -99,7 +99,7 @@ async fn no_ttl_prolongs_the_wait_for_a_silent_store() {
             let (lock, faults, _) = faulty_with(|builder| builder.ttl(S(3_600)).wait(wait));
             silent.iter().for_each(|op| faults.always(*op, Fault::Hang));
             let start = Instant::now();
-            assert!(matches!(lock.acquire("job").await, Err(LockError::Backend(_))));
+            assert_matches!(lock.acquire("job").await, Err(LockError::Backend(_)));
             assert_eq!(start.elapsed().as_secs(), limit, "{silent:?}, {wait:?}");
         }
     }

@@ -1,6 +1,6 @@
 //! Tickets: locks that outlive their processes.
 
-use std::{cell::RefCell, time::Duration};
+use std::{assert_matches, cell::RefCell, time::Duration};
 
 use futures_util::future::join_all;
 use tasklock::{
@@ -136,10 +136,10 @@ async fn a_ticket_in_use_is_awaited_only_on_request() {
     let (parked, _) = park(&lock).await;
     let first = parked.resume().await.unwrap();
     for outcome in [parked.renew().await, parked.resume().await.map(drop), parked.release().await.map(drop)] {
-        assert!(matches!(outcome, Err(LockError::Held { .. })), "{outcome:?}");
+        assert_matches!(outcome, Err(LockError::Held { .. }));
     }
     let timed_out = parked.clone().wait(5 * TTL).resume().await;
-    assert!(matches!(timed_out, Err(LockError::Timeout { waited, .. }) if waited == 5 * TTL), "{timed_out:?}");
+    assert_matches!(timed_out, Err(LockError::Timeout { waited, .. }) if waited == 5 * TTL);
     let (token, patient) = (first.fencing_token(), parked.wait(TTL));
     let (second, parked_again) = join!(patient.resume(), async {
         sleep(SECOND).await;
@@ -190,7 +190,7 @@ async fn a_shutdown_parks_instead_of_releasing() {
         let worker = async {
             match parked.resume().await {
                 Ok(guard) => assert_eq!(guard.lost().await, LossReason::ShutDown),
-                Err(error) => assert!(matches!(error, LockError::ShutDown), "{error}"),
+                Err(error) => assert_matches!(error, LockError::ShutDown),
             }
         };
         let ((), drained) = join!(worker, async {
@@ -219,7 +219,7 @@ async fn a_failure_to_park_again_never_releases() {
         let guard = park(&lock).await.0.resume().await.unwrap();
         faults.always(Op::Renew, fault);
         let start = Instant::now();
-        assert!(matches!(guard.park().await, Err(LockError::Backend(_))));
+        assert_matches!(guard.park().await, Err(LockError::Backend(_)));
         assert!(other(&store).acquire_if_free(KEY).await.unwrap().is_none());
         sleep(outage * SECOND - start.elapsed()).await;
         faults.clear();
@@ -236,7 +236,7 @@ async fn a_failed_first_park_releases_the_lock() {
         let guard = lock.acquire(KEY).await.unwrap();
         faults.always(Op::Renew, fault);
         let failed = guard.park(&ticket(), "").await;
-        assert!(matches!(&failed, Err(LockError::Backend(error)) if error.applied() == applied), "{failed:?}");
+        assert_matches!(&failed, Err(LockError::Backend(error)) if error.applied() == applied);
         until_quiet(&lock).await;
         assert!(store.is_empty());
         sleep(TTL).await;
@@ -365,7 +365,7 @@ async fn the_wait_for_a_parking_does_not_prolong_the_patience() {
     [Op::Inspect, Op::Renew].into_iter().for_each(|op| faults.always(op, Fault::Refuse));
     drop(guard);
     let released = timeout(12 * SECOND, parked.release()).await.unwrap();
-    assert!(matches!(released, Err(LockError::Backend(_))), "{released:?}");
+    assert_matches!(released, Err(LockError::Backend(_)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,6 @@
 //! Values that are stored beside locks, also on stores that fail or do not support them.
 
-use std::{pin::pin, time::Duration};
+use std::{assert_matches, pin::pin, time::Duration};
 
 use tasklock::{
     LockError, Locker, LossReason, Renew, Ttl, When,
@@ -21,10 +21,10 @@ async fn the_first_call_reports_that_there_are_no_values() {
     let store = Script::new(|_| AcquireReply::Granted(Grant::new(None, Validity::Session)));
     let lock = Locker::new(store).unwrap();
     let refused = lock.value("job").get().await.unwrap_err();
-    assert!(matches!(&refused, LockError::Unsupported { what, .. } if what.contains("values")), "{refused}");
+    assert_matches!(&refused, LockError::Unsupported { what, .. } if what.contains("values"));
     let guard = lock.acquire("job").await.unwrap();
     let refused = guard.set_value("x", MINUTE).await;
-    assert!(matches!(refused, Err(LockError::Unsupported { .. })), "{refused:?}");
+    assert_matches!(refused, Err(LockError::Unsupported { .. }));
     assert!(guard.is_held(), "a refused call must not end the lease");
 }
 
@@ -56,7 +56,7 @@ async fn a_value_whose_reply_is_lost() {
     let guard = lock.key("job").renew(Renew::Off).acquire().await.unwrap();
     faults.next(Op::Renew, Fault::LoseReply);
     let failed = guard.set_value("half", Duration::from_secs(5)).await;
-    assert!(matches!(failed, Err(LockError::Backend(_))), "{failed:?}");
+    assert_matches!(failed, Err(LockError::Backend(_)));
     assert!(guard.remaining() > Duration::from_secs(25), "{:?}", guard.remaining());
     assert_eq!(value(&lock).await.as_deref(), Some("half"));
     guard.set_value("whole", MINUTE).await.unwrap();
@@ -73,7 +73,7 @@ async fn a_former_holder_cannot_set_a_value() {
     let other = Locker::new(store).unwrap();
     let next = other.acquire("job").await.unwrap();
     let late = guard.set_value("late", MINUTE).await;
-    assert!(matches!(late, Err(LockError::Lost { reason: LossReason::Expired, .. })), "{late:?}");
+    assert_matches!(late, Err(LockError::Lost { reason: LossReason::Expired, .. }));
     next.set_value("next", MINUTE).await.unwrap();
     drop(guard);
     until_quiet(&lock).await;
@@ -99,7 +99,7 @@ async fn a_change_is_sent_once() {
     let job = lock.value("job");
     faults.next(Op::Change, Fault::LoseReply);
     let unknown = job.set_if(When::Absent, "1", MINUTE).await;
-    assert!(matches!(unknown, Err(LockError::Backend(_))), "{unknown:?}");
+    assert_matches!(unknown, Err(LockError::Backend(_)));
     assert_eq!(value(&lock).await.as_deref(), Some("1"));
     assert!(!job.set_if(When::Absent, "2", MINUTE).await.unwrap());
     faults.next(Op::Value, Fault::Refuse);
@@ -143,7 +143,7 @@ async fn a_lease_with_an_update_in_doubt_is_not_handed_off() {
     tokio::time::sleep(Duration::from_millis(100)).await;
     faults.next(Op::Renew, Fault::Straggle(Duration::from_secs(1)));
     let late = first.set_value("half", Duration::from_secs(30)).await;
-    assert!(matches!(late, Err(LockError::Backend(_))), "{late:?}");
+    assert_matches!(late, Err(LockError::Backend(_)));
     drop(first);
     let second = next.await.unwrap().unwrap();
     second.set_value("done", MINUTE).await.unwrap();

@@ -1,6 +1,7 @@
 //! Waiting: in order, without polling if the store notifies waiters, and with the holder's name in the error.
 
 use std::{
+    assert_matches,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -111,7 +112,7 @@ async fn the_observer_sees_no_timeout_in_an_outage() {
         waiting_tasks.spawn(async move { bounded.acquire().await.map(drop) });
     }
     for outcome in waiting_tasks.join_all().await {
-        assert!(matches!(outcome, Err(LockError::Backend(_))), "{outcome:?}");
+        assert_matches!(outcome, Err(LockError::Backend(_)));
     }
     assert_eq!(seen.count("timed out"), 0, "{:?}", seen.lines());
 }
@@ -133,7 +134,7 @@ async fn the_store_is_not_blamed_for_the_time_that_other_holders_have_taken() {
     };
     let both = lock.all(["a", "b"]).wait(PART * 10);
     let (outcome, ..) = tokio::join!(both.acquire(), earlier.acquire(), holder);
-    assert!(matches!(outcome, Err(LockError::Timeout { .. })), "{outcome:?}");
+    assert_matches!(outcome, Err(LockError::Timeout { .. }));
 }
 
 /// The last call is still in progress when the time limit ends. This is contention, because the store answers.
@@ -188,7 +189,7 @@ async fn all_waiters_report_an_outage() {
         faults.recheck();
         for outcome in waiting_tasks.join_all().await {
             let error = outcome.unwrap_err();
-            assert!(matches!(error, LockError::Backend(_)), "{fault:?}: {error}");
+            assert_matches!(error, LockError::Backend(_), "{fault:?}: {error}");
         }
         // The store fails, and then the lock is held.
         until_quiet(&lock).await;

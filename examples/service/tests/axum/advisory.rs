@@ -4,7 +4,7 @@
 #[path = "../../examples/advisory.rs"]
 mod example;
 
-use std::process::Command;
+use std::{assert_matches, process::Command};
 
 use tasklock::{LockError, Locker, postgres::tokio_postgres::IsolationLevel};
 use tasklock_tests::servers::postgres::{Postgres, own_server};
@@ -55,7 +55,7 @@ async fn the_lock_lasts_until_the_commit() {
 async fn one_key_taken_twice_ends_in_an_error_and_a_rollback() {
     let (server, lock) = start().await;
     let error = take_both(&server, &lock, ["a", "a"], &Barrier::new(1)).await.unwrap_err();
-    assert!(matches!(error, LockError::Timeout { .. }), "{error}");
+    assert_matches!(error, LockError::Timeout { .. });
     drop(lock.acquire("a").await.unwrap());
     assert_eq!(server.count("SELECT FROM writes").await, 0);
 }
@@ -81,5 +81,5 @@ async fn a_snapshot_from_before_the_lock_fails_the_check() {
     let transaction = builder.start().await.unwrap();
     transaction.batch_execute("SELECT FROM writes").await.unwrap();
     let error = lock_until_commit(&lock, &transaction, "a").await.unwrap_err();
-    assert!(matches!(error, LockError::Lost { .. }), "{error}");
+    assert_matches!(error, LockError::Lost { .. });
 }

@@ -1,5 +1,7 @@
 //! A provisional grant is confirmed before any task gets the lock.
 
+use std::assert_matches;
+
 use super::*;
 
 fn provisional() -> Answer {
@@ -51,7 +53,7 @@ fn confirmations_that_always_fail_are_an_outage() {
     }
     let effects = process.answer(&confirmation, Answer::Failed(Failure::Refused));
     assert_eq!(failed(&effects), Some(AcquireError::Store(Failure::Refused)));
-    assert!(matches!(call(&effects).call, Call::Release { .. }));
+    assert_matches!(call(&effects).call, Call::Release { .. });
 }
 
 #[test]
@@ -63,7 +65,7 @@ fn a_task_that_has_missed_its_grant_polls_often() {
     let wait = call(&process.answer(attempt, enqueued()));
     assert!(matches!(wait.call, Call::Wait { .. }) && wait.limit.within < S(1), "{wait:?}");
     let poll = call(&process.answer(&wait, provisional()));
-    assert!(matches!(poll.call, Call::TryAcquire { .. }), "{poll:?}");
+    assert_matches!(poll.call, Call::TryAcquire { .. }, "{poll:?}");
     assert_eq!(granted_to(&process.answer(&poll, grant(8))), Some(1));
 }
 
@@ -75,7 +77,7 @@ fn a_confirmed_lease_goes_to_the_next_waiter_or_back_to_the_store() {
 
     let (mut process, confirmation) = notified();
     assert!(process.cancel(1).is_empty(), "the release waits for the confirmation");
-    assert!(matches!(call(&process.answer(&confirmation, renewed())).call, Call::Release { .. }));
+    assert_matches!(call(&process.answer(&confirmation, renewed())).call, Call::Release { .. });
 }
 
 /// In a pool, the notification only prompts an attempt.

@@ -1,5 +1,7 @@
 //! Leases that go from task to task.
 
+use std::assert_matches;
+
 use super::*;
 
 /// How many of 200 tasks have the lock before the process releases it. `others` is how many requests of other processes
@@ -39,7 +41,7 @@ fn a_minimum_hold_does_not_end_in_a_hand_off_to_a_task_whose_wait_is_over() {
     // The process has been paused.
     let effects = process.wake_after(S(3));
     assert_eq!(failed(&effects), Some(AcquireError::Timeout { waited: S(3) }), "{effects:?}");
-    assert!(matches!(call(&effects).call, Call::Release { .. }));
+    assert_matches!(call(&effects).call, Call::Release { .. });
 }
 
 #[test]
@@ -59,7 +61,7 @@ fn an_extended_lease_goes_back_to_its_ttl_before_a_hand_off() {
     let extension = call(&process.extend(S(300)));
     assert_eq!(extended(&process.answer(&extension, renewed())), Some(Ok(())));
     process.acquire(2);
-    assert!(matches!(call(&process.release(1)).call, Call::Renew { ttl: TTL, .. }));
+    assert_matches!(call(&process.release(1)).call, Call::Renew { ttl: TTL, .. });
 }
 
 #[test]
@@ -86,8 +88,8 @@ fn a_value_in_doubt_prevents_hand_offs() {
     let write = call(&process.step(Input::Extend { task: TaskId(1), change: Change::Value }));
     process.answer(&write, Answer::Failed(Failure::Unknown));
     let request = call(&process.acquire(2));
-    assert!(matches!(request.call, Call::TryAcquire { .. }), "task 2 needs a lease of its own: {request:?}");
-    assert!(matches!(call(&process.release(1)).call, Call::Release { .. }));
+    assert_matches!(request.call, Call::TryAcquire { .. }, "task 2 needs a lease of its own: {request:?}");
+    assert_matches!(call(&process.release(1)).call, Call::Release { .. });
 }
 
 #[test]
@@ -98,7 +100,7 @@ fn the_next_waiter_may_go_during_the_hand_off() {
     assert!(process.cancel(2).is_empty());
     let held = Renewal { validity: Validity::Session, waiters: 1, reserved: reserved(100, 1) };
     let release = call(&process.answer(&renewal, Answer::Renewed(held)));
-    assert!(matches!(release.call, Call::Release { .. }));
+    assert_matches!(release.call, Call::Release { .. });
 }
 
 #[test]
@@ -125,7 +127,7 @@ fn without_a_waiter_no_tokens_are_reserved() {
     assert!(process.release(1).is_empty());
     assert!(process.cancel(2).is_empty());
     let release = call(&process.answer(&renewal, renewed()));
-    assert!(matches!(release.call, Call::Release { .. }), "other processes would wait for {release:?}");
+    assert_matches!(release.call, Call::Release { .. }, "other processes would wait for {release:?}");
 }
 
 #[test]

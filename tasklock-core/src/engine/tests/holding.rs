@@ -1,5 +1,7 @@
 //! Renewals, extensions and the loss of a lease.
 
+use std::assert_matches;
+
 use super::*;
 
 /// The example in the header of the engine.
@@ -20,7 +22,7 @@ fn a_lost_reply_and_a_cancelled_waiter_do_not_disturb_the_holder() {
     process.now = process.now.after(S(1));
     let effects = process.answer(&again, renewed());
     let margin = Duration::from_millis(302);
-    assert!(matches!(effects[..], [Effect::Renewed { deadline, .. }] if deadline == sent.after(TTL - margin)));
+    assert_matches!(effects[..], [Effect::Renewed { deadline, .. }] if deadline == sent.after(TTL - margin));
 }
 
 #[test]
@@ -48,14 +50,14 @@ fn a_late_renewal_does_not_revive_a_lease() {
     let renewal = call(&process.wake_after(TTL / 3));
     process.now = process.now.after(TTL * 2 / 3);
     let effects = process.answer(&renewal, renewed());
-    assert!(matches!(effects[..], [Effect::Lost { task: TaskId(1), .. }]), "{effects:?}");
+    assert_matches!(effects[..], [Effect::Lost { task: TaskId(1), .. }]);
 }
 
 #[test]
 fn the_holder_learns_at_once_of_a_loss_that_the_store_reports() {
     let mut process = Process::holding(|_| ());
     let effects = process.step(Input::Lost(LeaseId::from_u128(1), LossReason::SessionClosed));
-    assert!(matches!(effects[..], [Effect::Lost { reason: LossReason::SessionClosed, .. }]), "{effects:?}");
+    assert_matches!(effects[..], [Effect::Lost { reason: LossReason::SessionClosed, .. }]);
 }
 
 #[test]
@@ -64,7 +66,7 @@ fn a_maximum_hold_ends_a_renewed_lease() {
     let renewal = call(&process.wake_after(S(10)));
     process.answer(&renewal, renewed());
     let effects = process.wake_after(S(2));
-    assert!(matches!(effects[..], [Effect::Lost { reason: LossReason::MaxHold, .. }]), "{effects:?}");
+    assert_matches!(effects[..], [Effect::Lost { reason: LossReason::MaxHold, .. }]);
 }
 
 #[test]
@@ -95,10 +97,10 @@ fn a_refused_extension_changes_nothing() {
 #[test]
 fn a_lock_is_free_soon_after_its_maximum_hold() {
     let mut process = Process::holding(|options| options.max_hold = Some(S(5)));
-    assert!(matches!(process.wake_after(S(5))[..], [Effect::Lost { reason: LossReason::MaxHold, .. }]));
+    assert_matches!(process.wake_after(S(5))[..], [Effect::Lost { reason: LossReason::MaxHold, .. }]);
     assert_eq!(process.state.wake_at(), process.now.after(MS(100)), "the task has time to stop");
     let release = call(&process.wake_after(MS(100)));
-    assert!(matches!(release.call, Call::Release { .. }));
+    assert_matches!(release.call, Call::Release { .. });
     process.answer(&release, Answer::Released);
     assert_eq!(outcome(&process.release(1)), Some(Ok(ReleaseOutcome::AlreadyLost)));
 }
@@ -117,7 +119,7 @@ fn the_store_says_why_it_no_longer_has_a_lease() {
     process.policy.not_held = LossReason::SessionClosed;
     let renewal = call(&process.wake_after(S(10)));
     let effects = process.answer(&renewal, Answer::NotHeld);
-    assert!(matches!(effects[..], [Effect::Lost { reason: LossReason::SessionClosed, .. }]), "{effects:?}");
+    assert_matches!(effects[..], [Effect::Lost { reason: LossReason::SessionClosed, .. }]);
 }
 
 #[test]
@@ -133,7 +135,7 @@ fn a_lease_that_the_store_does_not_have_needs_no_release() {
     let renewal = call(&process.wake_after(S(10)));
     process.answer(&renewal, Answer::NotHeld);
     let effects = process.release(1);
-    assert!(matches!(effects[..], [Effect::Released { outcome: Ok(ReleaseOutcome::AlreadyLost), .. }]), "{effects:?}");
+    assert_matches!(effects[..], [Effect::Released { outcome: Ok(ReleaseOutcome::AlreadyLost), .. }]);
     assert!(process.state.is_idle());
 }
 

@@ -1,5 +1,7 @@
 //! Stores without a wait queue.
 
+use std::assert_matches;
+
 use super::*;
 
 /// A process at a store that has neither a wait queue nor notifications.
@@ -13,7 +15,7 @@ fn a_process_does_not_poll_for_its_own_lock() {
     assert!(process.acquire(2).is_empty());
     assert_eq!(process.state.wake_at(), process.now.after(S(10)));
     let poll = call(&process.wake_after(S(10)));
-    assert!(matches!(poll.call, Call::TryAcquire { .. }), "the store may have revoked the lease: {poll:?}");
+    assert_matches!(poll.call, Call::TryAcquire { .. }, "the store may have revoked the lease: {poll:?}");
 }
 
 #[test]
@@ -21,7 +23,7 @@ fn the_next_task_polls_after_the_release() {
     let mut process = process().hold(|_| ());
     process.acquire(2);
     let release = call(&process.release(1));
-    assert!(matches!(call(&process.answer(&release, Answer::Released)).call, Call::TryAcquire { .. }));
+    assert_matches!(call(&process.answer(&release, Answer::Released)).call, Call::TryAcquire { .. });
 }
 
 #[test]
@@ -35,7 +37,7 @@ fn other_processes_poll_first_after_a_second() {
     let release = call(&process.release(2));
     process.answer(&release, Answer::Released);
     assert_eq!(process.state.wake_at(), process.now.after(MS(100)));
-    assert!(matches!(call(&process.wake_after(MS(100))).call, Call::TryAcquire { .. }));
+    assert_matches!(call(&process.wake_after(MS(100))).call, Call::TryAcquire { .. });
 }
 
 #[test]

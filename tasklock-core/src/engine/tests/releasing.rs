@@ -1,5 +1,7 @@
 //! The end of a lease at the store.
 
+use std::assert_matches;
+
 use super::*;
 
 #[test]
@@ -8,7 +10,7 @@ fn a_release_waits_for_the_renewal_under_way() {
     let renewal = call(&process.wake_after(S(10)));
     assert!(process.release(1).is_empty());
     let release = call(&process.answer(&renewal, Answer::Failed(Failure::Unknown)));
-    assert!(matches!(release.call, Call::Release { .. }));
+    assert_matches!(release.call, Call::Release { .. });
 }
 
 #[test]
@@ -21,7 +23,7 @@ fn a_task_that_does_not_wait_never_finds_a_release_of_its_own_process() {
     process.try_acquire(3);
     let release = call(&process.answer(&cancelled, grant(7)));
     let effects = process.answer(&attempt, busy(7));
-    assert!(matches!(effects[..], [Effect::Failed { task: TaskId(2), .. }]), "{effects:?}");
+    assert_matches!(effects[..], [Effect::Failed { task: TaskId(2), .. }]);
     let again = call(&process.answer(&release, Answer::Released));
     assert_eq!(granted_to(&process.answer(&again, grant(8))), Some(3));
 }
@@ -47,7 +49,7 @@ fn a_renewal_under_way_prolongs_the_release() {
     process.release(1);
     process.now = process.now.after(S(4));
     let release = call(&process.answer(&extension, Answer::Failed(Failure::Unknown)));
-    assert!(matches!(release.call, Call::Release { .. }));
+    assert_matches!(release.call, Call::Release { .. });
     // The extension may have reached the store at 4 s. Then the lease ends at 34 s.
     process.now = process.now.after(S(28));
     assert_eq!(outcome(&process.answer(&release, Answer::Failed(Failure::Refused))), None);
@@ -78,13 +80,13 @@ fn a_minimum_hold_defers_the_release() {
     let renewal = call(&process.wake_after(S(10)));
     assert!(process.answer(&renewal, renewed()).is_empty());
     let release = call(&process.wake_after(S(5)));
-    assert!(matches!(release.call, Call::Release { .. }));
+    assert_matches!(release.call, Call::Release { .. });
 }
 
 #[test]
 fn a_lock_that_was_not_used_has_no_minimum_hold() {
     let mut process = Process::holding(|options| options.min_hold = Some(S(15)));
-    assert!(matches!(call(&process.cancel(1)).call, Call::Release { .. }));
+    assert_matches!(call(&process.cancel(1)).call, Call::Release { .. });
 }
 
 #[test]
@@ -92,5 +94,5 @@ fn a_minimum_hold_can_be_the_whole_ttl_of_an_unrenewed_lease() {
     let mut process = Process::holding(|options| (options.min_hold, options.renew) = (Some(TTL), Renew::Off));
     assert_eq!(outcome(&process.release(1)), Some(Ok(ReleaseOutcome::Deferred)));
     assert!(process.wake_after(TTL - MS(1)).is_empty());
-    assert!(matches!(call(&process.wake_after(MS(1))).call, Call::Release { .. }));
+    assert_matches!(call(&process.wake_after(MS(1))).call, Call::Release { .. });
 }

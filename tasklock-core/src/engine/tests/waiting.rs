@@ -1,5 +1,7 @@
 //! Waiters, and the requests that the store has for them.
 
+use std::assert_matches;
+
 use super::*;
 
 #[test]
@@ -18,7 +20,7 @@ fn an_unneeded_request_is_released_after_its_answer() {
     assert!(process.cancel(1).is_empty(), "the store may still grant the lock");
     let release =
         call(&process.answer(&attempt, Answer::Busy { retry_in: None, enqueued: true, holder: None, is_extra: false }));
-    assert!(matches!(release.call, Call::Release { .. }));
+    assert_matches!(release.call, Call::Release { .. });
     process.answer(&release, Answer::NotHeld);
     assert!(process.state.is_idle());
 }
@@ -82,7 +84,7 @@ fn a_first_attempt_that_took_longer_than_the_wait_ends_with_a_release() {
     let answer = grant(7);
     let effects = process.step(Input::Attempted { waiter, lease, sent, answer, in_doubt: false });
     assert!(failed(&effects).is_some() && granted_to(&effects).is_none(), "{effects:?}");
-    assert!(matches!(call(&effects).call, Call::Release { .. }));
+    assert_matches!(call(&effects).call, Call::Release { .. });
 }
 
 #[test]
@@ -118,11 +120,8 @@ fn an_outage_does_not_delay_the_next_task() {
     let impatient = process.waiter_with(1, |options| options.patience = Duration::ZERO);
     let attempt = call(&process.step(Input::Acquire(impatient)));
     let effects = process.answer(&attempt, Answer::Failed(Failure::Refused));
-    assert!(
-        matches!(effects[..], [Effect::Failed { error: AcquireError::Store(Failure::Refused), .. }]),
-        "{effects:?}"
-    );
-    assert!(matches!(call(&process.acquire(2)).call, Call::TryAcquire { .. }));
+    assert_matches!(effects[..], [Effect::Failed { error: AcquireError::Store(Failure::Refused), .. }]);
+    assert_matches!(call(&process.acquire(2)).call, Call::TryAcquire { .. });
 }
 
 #[test]
@@ -152,7 +151,7 @@ fn a_try_waits_for_the_release_of_its_own_process() {
     let mut process = Process::holding(|_| ());
     let release = call(&process.release(1));
     assert!(process.try_acquire(2).is_empty(), "the store would still find the lock held");
-    assert!(matches!(call(&process.answer(&release, Answer::Released)).call, Call::TryAcquire { .. }));
+    assert_matches!(call(&process.answer(&release, Answer::Released)).call, Call::TryAcquire { .. });
 }
 
 #[test]
@@ -162,7 +161,7 @@ fn a_try_waits_for_a_cancelled_attempt_of_its_own_process() {
     process.release(1);
     assert!(process.try_acquire(2).is_empty(), "the store may have granted the lock to task 1");
     let release = call(&process.answer(&attempt, grant(7)));
-    assert!(matches!(call(&process.answer(&release, Answer::Released)).call, Call::TryAcquire { .. }));
+    assert_matches!(call(&process.answer(&release, Answer::Released)).call, Call::TryAcquire { .. });
 }
 
 #[test]
@@ -200,7 +199,7 @@ fn a_failed_attempt_is_forgotten_when_none_is_needed() {
     process.step(Input::Acquire(waiter));
     process.answer(&attempt, Answer::Failed(Failure::Refused));
     process.cancel(2);
-    assert!(matches!(failed(&process.wake_after(S(5))), Some(AcquireError::Timeout { .. })));
+    assert_matches!(failed(&process.wake_after(S(5))), Some(AcquireError::Timeout { .. }));
 }
 
 #[test]
@@ -218,5 +217,5 @@ fn a_try_waits_for_the_withdrawal_of_a_request_with_another_ttl() {
     process.try_acquire(2);
     assert!(process.cancel(1).is_empty(), "the try would find the lock held by the first attempt");
     let release = call(&process.answer(&attempt, grant(7)));
-    assert!(matches!(call(&process.answer(&release, Answer::Released)).call, Call::TryAcquire { .. }));
+    assert_matches!(call(&process.answer(&release, Answer::Released)).call, Call::TryAcquire { .. });
 }

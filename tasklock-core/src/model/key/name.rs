@@ -348,6 +348,8 @@ pub fn fuzz(text: &str) {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -360,10 +362,8 @@ mod tests {
             for before in 0..40 {
                 let name = "é".repeat(before) + hostile + &"x".repeat(40 - before);
                 let at = before * 2 + hostile.find(char::is_control).unwrap();
-                assert!(
-                    matches!(Key::new(&name), Err(InvalidKey::Control { at: found, .. }) if found == at),
-                    "{name:?}"
-                );
+                assert_matches!(Key::new(&name), Err(InvalidKey::Control { at: found, .. }) if found == at,
+                    "{name:?}");
             }
         }
         for odd in ["../../etc/passwd", "{slot}", "a*b?[c]", "ключ", "a b", "日本語"] {
@@ -380,7 +380,7 @@ mod tests {
         assert_eq!((pool.name(), pool.is_pool(), lock.is_pool()), ("a", true, false));
         assert_eq!(pool.clone().for_pool(), pool);
         let prefix = Prefix::new("p").unwrap();
-        assert!(matches!((&pool).into_key_in(&prefix), Err(InvalidKey::Pool { .. })));
+        assert_matches!((&pool).into_key_in(&prefix), Err(InvalidKey::Pool { .. }));
         let again = pool_key(pool_key(&pool, &prefix).unwrap(), &prefix).unwrap();
         assert_eq!((again.as_str(), again.is_pool()), ("p:a", true));
     }

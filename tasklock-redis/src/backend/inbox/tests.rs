@@ -1,4 +1,4 @@
-use std::pin::pin;
+use std::{assert_matches, pin::pin};
 
 use tasklock_core::{
     Ttl,
@@ -48,7 +48,7 @@ impl Case {
 }
 
 fn assert_granted(reply: Option<WaitReply>) {
-    assert!(matches!(reply, Some(WaitReply::Granted(Grant { provisional: true, .. }))), "no grant: {reply:?}");
+    assert_matches!(reply, Some(WaitReply::Granted(Grant { provisional: true, .. })), "no grant: {reply:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -92,7 +92,7 @@ async fn a_waiter_that_already_has_a_grant_polls() {
         case.inbox.note_busy(case.lease_id, 1);
         assert_eq!(case.push(2), None);
         case.inbox.note_granted(case.lease_id, may_have_queued, 2);
-        assert!(matches!(case.wait_reply().await, Some(WaitReply::Retry)), "{may_have_queued}");
+        assert_matches!(case.wait_reply().await, Some(WaitReply::Retry), "{may_have_queued}");
     }
 }
 
@@ -103,7 +103,7 @@ async fn a_ping_to_a_waiter_is_answered() {
     let ping = format!("still {} {}", case.member, case.owner);
     case.inbox.add_waiter(case.lease_id, None);
     assert_eq!(case.inbox.deliver(&ping), None);
-    assert!(matches!(case.wait_reply().await, Some(WaitReply::Retry)), "the waiter must poll");
+    assert_matches!(case.wait_reply().await, Some(WaitReply::Retry), "the waiter must poll");
     assert!(case.wait_reply().await.is_none(), "the waiter must poll only once");
     case.inbox.forget(case.lease_id);
     let unwanted = Unwanted { owner: case.owner.clone(), lease_id: case.lease_id };
@@ -118,7 +118,7 @@ async fn a_revoked_lease_is_reported_and_a_revoked_grant_is_not() {
     case.inbox.note_busy(case.lease_id, 1);
     assert_eq!(case.push(2), None);
     assert_eq!(case.inbox.deliver(&revoked(2)), None);
-    assert!(matches!(case.wait_reply().await, Some(WaitReply::Retry)), "the waiter must continue to wait");
+    assert_matches!(case.wait_reply().await, Some(WaitReply::Retry), "the waiter must continue to wait");
     assert!(case.reported().await.is_none());
     assert_eq!(case.push(3), None);
     assert_granted(case.wait_reply().await);
@@ -152,7 +152,7 @@ async fn the_next_waiter_polls_after_the_provisional_grant() {
     case.inbox.note_busy(case.lease_id, 1);
     assert_eq!(case.inbox.deliver(&format!("next {} 1000", case.member)), None);
     let start = case.clock.now();
-    assert!(matches!(case.inbox.wait(&case.request).await, Ok(WaitReply::Retry)));
+    assert_matches!(case.inbox.wait(&case.request).await, Ok(WaitReply::Retry));
     assert_eq!(case.clock.now().since(start), Duration::from_secs(1));
     assert!(case.wait_reply().await.is_none(), "the waiter must poll only once");
 }
@@ -167,7 +167,7 @@ async fn all_waiters_of_a_slot_poll() {
     assert!(case.wait_reply().await.is_none(), "the waiter waits in another slot");
     case.inbox.note_busy(case.lease_id, 1);
     case.inbox.poll_now(|slot| slot == here);
-    assert!(matches!(case.wait_reply().await, Some(WaitReply::Retry)));
+    assert_matches!(case.wait_reply().await, Some(WaitReply::Retry));
     assert!(case.wait_reply().await.is_none(), "the waiter must poll only once");
 }
 

@@ -320,6 +320,8 @@ fn holder(votes: &[&VoteState], needed: usize) -> Option<Holder> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const HELD: &str = "aa 9 1000 1 host app me";
@@ -429,7 +431,7 @@ mod tests {
         let raised = tally([yes(), low(12), low(15), held(HELD, 5), down()]);
         assert!(raised.is_decided() && matches!(raised.verdict(1), Verdict::TooLow));
         assert_eq!(raised.highest_counter(), 15);
-        assert!(matches!(tally([low(12), held(HELD, 5), held(HELD, 5), held(HELD, 5)]).verdict(1), Verdict::Busy(_)));
+        assert_matches!(tally([low(12), held(HELD, 5), held(HELD, 5), held(HELD, 5)]).verdict(1), Verdict::Busy(_));
     }
 
     /// A node that does not answer may still have its vote.
@@ -438,8 +440,8 @@ mod tests {
         let until = Validity::Session;
         let token = FencingToken::new(9);
         let outcome = |answers: [StepResult<NodeAnswer>; 5]| tally(answers).renewal(until, token);
-        assert!(matches!(outcome([yes(), yes(), yes(), low(99), down()]), Ok(RenewReply::Held { .. })));
-        assert!(matches!(outcome([yes(), yes(), low(99), held(HELD, 5), low(99)]), Ok(RenewReply::NotHeld)));
+        assert_matches!(outcome([yes(), yes(), yes(), low(99), down()]), Ok(RenewReply::Held { .. }));
+        assert_matches!(outcome([yes(), yes(), low(99), held(HELD, 5), low(99)]), Ok(RenewReply::NotHeld));
         assert!(outcome([yes(), yes(), quarantined(), low(99), low(99)]).is_err(), "the restarted node does not vote");
         assert!(outcome([yes(), yes(), down(), low(99), low(99)]).is_err(), "a node that is down may still have voted");
         assert_eq!(tally([yes(), yes(), yes(), low(99), held(HELD, 5)]).free_nodes(), [(3, 99)]);
@@ -449,22 +451,24 @@ mod tests {
     fn a_release_reports_whether_there_was_a_lease() {
         let no = || Ok(NodeAnswer::No);
         let outcome = |answers: [StepResult<NodeAnswer>; 5]| tally(answers).release();
-        assert!(matches!(outcome([yes(), yes(), yes(), no(), down()]), Ok(ReleaseReply::Released)));
-        assert!(
-            matches!(outcome([yes(), yes(), down(), no(), no()]), Ok(ReleaseReply::Released)),
+        assert_matches!(outcome([yes(), yes(), yes(), no(), down()]), Ok(ReleaseReply::Released));
+        assert_matches!(
+            outcome([yes(), yes(), down(), no(), no()]),
+            Ok(ReleaseReply::Released),
             "one vote may have ended"
         );
-        assert!(matches!(outcome([yes(), yes(), no(), no(), no()]), Ok(ReleaseReply::NotHeld)));
-        assert!(matches!(outcome([no(), no(), no(), down(), down()]), Ok(ReleaseReply::NotHeld)));
+        assert_matches!(outcome([yes(), yes(), no(), no(), no()]), Ok(ReleaseReply::NotHeld));
+        assert_matches!(outcome([no(), no(), no(), down(), down()]), Ok(ReleaseReply::NotHeld));
         assert!(outcome([yes(), yes(), down(), down(), down()]).is_err());
-        assert!(
-            matches!(outcome([yes(), quarantined(), quarantined(), no(), no()]), Ok(ReleaseReply::Released)),
+        assert_matches!(
+            outcome([yes(), quarantined(), quarantined(), no(), no()]),
+            Ok(ReleaseReply::Released),
             "two may have ended"
         );
-        assert!(matches!(
+        assert_matches!(
             outcome([quarantined(), quarantined(), quarantined(), down(), down()]),
             Ok(ReleaseReply::Released)
-        ));
-        assert!(matches!(outcome([yes(), quarantined(), no(), no(), no()]), Ok(ReleaseReply::NotHeld)));
+        );
+        assert_matches!(outcome([yes(), quarantined(), no(), no(), no()]), Ok(ReleaseReply::NotHeld));
     }
 }

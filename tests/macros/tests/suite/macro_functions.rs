@@ -2,10 +2,10 @@
 
 #![allow(clippy::unwrap_used, clippy::future_not_send)]
 
-use std::collections::HashMap;
 use std::fmt::Display;
 use std::pin::Pin;
 use std::sync::Mutex;
+use std::{assert_matches, collections::HashMap};
 
 use async_trait::async_trait;
 use tasklock::{LockError, Locker, MemoryLock, synchronized};
@@ -71,9 +71,9 @@ async fn question_mark_and_early_return() {
     assert_eq!(with_locker(parse("2")).await.unwrap(), 2);
     assert_eq!(with_locker(parse("9")).await.unwrap(), 3);
     let failed = with_locker(parse("x")).await;
-    assert!(matches!(failed, Err(AppError::Parse(error)) if !error.to_string().is_empty()));
+    assert_matches!(failed, Err(AppError::Parse(error)) if !error.to_string().is_empty());
     let refused = parse("1").await;
-    assert!(matches!(refused, Err(AppError::Lock(LockError::NoLocker))));
+    assert_matches!(refused, Err(AppError::Lock(LockError::NoLocker)));
 }
 
 impl Service {
@@ -322,7 +322,7 @@ async fn boxed_async_traits() {
     .await
     .unwrap();
     assert_eq!(*service.log.lock().unwrap(), ["job=4"]);
-    assert!(matches!(Boxed::run(&service, 1).await, Err(LockError::NoLocker)));
+    assert_matches!(Boxed::run(&service, 1).await, Err(LockError::NoLocker));
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::future_not_send)]
 
-use std::sync::Arc;
+use std::{assert_matches, sync::Arc};
 
 use tasklock::{LockError, LockKey, Locker, MemoryLock, keys::Key, synchronized};
 
@@ -102,7 +102,7 @@ async fn keys_are_what_format_writes() {
         let _guards = locker.all(by_hand).acquire().await.unwrap();
         tasklock::scope(locker.clone(), async {
             for call in [parameter(team).await, parameters(team, 7).await, template(team, 7).await] {
-                assert!(matches!(call, Err(LockError::Held { .. })), "{team}: {call:?}");
+                assert_matches!(call, Err(LockError::Held { .. }), "{team}: {call:?}");
             }
         })
         .await;
@@ -269,7 +269,7 @@ async fn a_key_by_expression() {
     assert_eq!(name_of(given("x")).await, "x");
     assert_eq!(name_of(moved("x".into())).await, "x");
     assert_eq!(name_of(Service { key: "x".into() }.field()).await, "x");
-    assert!(matches!(tasklock::scope(locker(), given("")).await, Err(LockError::InvalidKey(_))));
+    assert_matches!(tasklock::scope(locker(), given("")).await, Err(LockError::InvalidKey(_)));
 }
 
 #[tokio::test]
@@ -280,7 +280,7 @@ async fn a_key_too_long_is_an_error() {
     }
     let text = "x".repeat(1000);
     let refused = tasklock::scope(locker(), f(&text)).await.unwrap_err();
-    assert!(matches!(refused, LockError::InvalidKey(_)), "{refused}");
+    assert_matches!(refused, LockError::InvalidKey(_));
 }
 
 mod scopes {

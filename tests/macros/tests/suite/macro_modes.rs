@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use tasklock::{LockError, Locker, MemoryLock, scope, synchronized};
 use tokio::sync::Barrier;
@@ -52,7 +52,7 @@ async fn readers_share_the_lock_and_exclude_a_writer() {
                 tokio::task::yield_now().await;
             }
             let write = try_write(1).await;
-            assert!(matches!(write, Err(LockError::Held { .. })), "{write:?}");
+            assert_matches!(write, Err(LockError::Held { .. }));
             together.wait().await;
         };
         let (a, b, c, ()) = tokio::join!(read(1, &together), read(1, &together), read(1, &together), fourth);
@@ -78,7 +78,7 @@ async fn only_as_many_bodies_run_as_there_are_permits() {
     assert_eq!(service.export_if_free(1).await.unwrap(), Some(1));
     let nobody = Service { slots: 0, ..service };
     let refused = nobody.export(1, &together).await;
-    assert!(matches!(refused, Err(LockError::InvalidOption(_))), "{refused:?}");
+    assert_matches!(refused, Err(LockError::InvalidOption(_)));
     let locker = nobody.locker.clone();
     let held = locker.rw("export=1").reader().acquire().await.unwrap();
     let looked = tokio::task::spawn_blocking(move || nobody.look(1));
@@ -147,7 +147,7 @@ async fn several_locks_are_held_together() {
     assert_eq!(bank.transfer_if_free(1, 1).await.unwrap(), Some(2), "a repeated key must count once");
     let nowhere = bank.transfer_if_free(1, 2);
     bank.locker.shutdown().await;
-    assert!(matches!(nowhere.await, Err(LockError::ShutDown)));
+    assert_matches!(nowhere.await, Err(LockError::ShutDown));
 }
 
 #[tokio::test]
@@ -160,7 +160,7 @@ async fn an_owner_enters_again() {
     assert_eq!(other.audit_if_free(1).await.unwrap(), None);
     let seven = bank.locker.reentrant("account:2", "7").acquire().await.unwrap();
     assert_eq!(bank.audit_by_number(2, 7).await.unwrap(), 2);
-    assert!(matches!(bank.audit_by_number(2, 8).await, Err(LockError::Held { .. })));
+    assert_matches!(bank.audit_by_number(2, 8).await, Err(LockError::Held { .. }));
     drop(seven);
     let waits = tokio::spawn(async move { other.audit(1, 0).await });
     while bank.locker.stats().queued_keys == 0 && bank.locker.inspect("account:1").await.unwrap().waiters == Some(0) {
@@ -170,5 +170,5 @@ async fn an_owner_enters_again() {
     assert_eq!(waits.await.unwrap().unwrap(), 1);
     assert_eq!(bank.audit_if_free(1).await.unwrap(), Some(1));
     let nobody = Bank { teller: String::new(), ..bank };
-    assert!(matches!(nobody.audit(1, 0).await, Err(LockError::InvalidOption(_))));
+    assert_matches!(nobody.audit(1, 0).await, Err(LockError::InvalidOption(_)));
 }

@@ -2,8 +2,11 @@
 
 #![allow(clippy::unwrap_used, clippy::future_not_send)]
 
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use std::{
+    assert_matches,
+    sync::{Arc, Mutex},
+};
 
 use tasklock::{LockError, Locker, MemoryLock, synchronized};
 
@@ -70,7 +73,7 @@ async fn lock_names_the_locker() {
     let shared = Arc::new(busy.clone());
     assert!(awaited(async || shared.clone(), 1).await.is_err());
     assert!(optional(Some(free.clone()), 1).await.is_ok());
-    assert!(matches!(optional(None, 1).await, Err(LockError::NoLocker)));
+    assert_matches!(optional(None, 1).await, Err(LockError::NoLocker));
 
     let service = |locker: &Locker| Service { locker: locker.clone(), ttl: SOON };
     assert!(service(&free).by_field(1).await.is_ok());
@@ -105,7 +108,7 @@ async fn waits_for_the_given_time() {
     let locker = locker();
     let guard = locker.acquire("job=1").await.unwrap();
     let refused = f(&locker, 1, SOON).await.unwrap_err();
-    assert!(matches!(refused, LockError::Timeout { .. }), "{refused}");
+    assert_matches!(refused, LockError::Timeout { .. });
 
     let waiting = tokio::spawn({
         let locker = locker.clone();
@@ -142,7 +145,7 @@ async fn try_only_never_waits() {
     }
     let locker = locker();
     let guard = locker.acquire("job=1").await.unwrap();
-    assert!(matches!(f(&locker, 1).await, Err(LockError::Held { .. })));
+    assert_matches!(f(&locker, 1).await, Err(LockError::Held { .. }));
     guard.release().await.unwrap();
     assert_eq!(f(&locker, 1).await.unwrap(), 1);
 }
@@ -245,9 +248,9 @@ async fn a_lost_lock_ends_the_body() {
     }
     let alive = Arc::new(());
     let lost = by_default(&short_lived(), 1, alive.clone()).await.unwrap_err();
-    assert!(matches!(lost, LockError::Lost { .. }), "{lost}");
+    assert_matches!(lost, LockError::Lost { .. });
     assert_eq!(Arc::strong_count(&alive), 1);
-    assert!(matches!(reports_loss(&short_lived(), 1).await, Err(LockError::Lost { .. })));
+    assert_matches!(reports_loss(&short_lived(), 1).await, Err(LockError::Lost { .. }));
 }
 
 #[tokio::test(start_paused = true)]
@@ -370,7 +373,7 @@ async fn max_hold_limits_one_function() {
     let start = tokio::time::Instant::now();
     let both = async { [hangs(&locker(), 1).await, returns_a_future(&locker(), 1, SOON).await] };
     for lost in tokio::time::timeout(SOON * 10, both).await.expect("max_hold ends the bodies") {
-        assert!(matches!(lost, Err(LockError::Lost { reason: tasklock::LossReason::MaxHold, .. })), "{lost:?}");
+        assert_matches!(lost, Err(LockError::Lost { reason: tasklock::LossReason::MaxHold, .. }));
     }
     assert_eq!(start.elapsed(), SOON * 2);
 }

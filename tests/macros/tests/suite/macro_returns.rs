@@ -2,9 +2,9 @@
 
 #![allow(clippy::unwrap_used, clippy::future_not_send)]
 
-use std::cell::Cell;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
+use std::{assert_matches, cell::Cell};
 
 use tasklock::{LockError, Locker, MemoryLock, synchronized};
 use tokio::runtime::Builder;
@@ -64,11 +64,11 @@ async fn no_arrow_becomes_a_result() {
     done.unwrap();
     while_free(plain(0, &log)).await.unwrap();
     let refused: Result<(), LockError> = while_held("job=2", plain(2, &log)).await;
-    assert!(matches!(refused, Err(LockError::Held { .. })));
+    assert_matches!(refused, Err(LockError::Held { .. }));
     assert_eq!(*log.lock().unwrap(), [1]);
     while_free(empty(1)).await.unwrap();
     while_free(statement(1)).await.unwrap();
-    assert!(matches!(empty(1).await, Err(LockError::NoLocker)));
+    assert_matches!(empty(1).await, Err(LockError::NoLocker));
 }
 
 #[tokio::test]
@@ -209,7 +209,7 @@ async fn skip_if_locked_returns_only_if_the_lock_is_held() {
     assert_eq!(while_held("job=1", bare(1)).await, None);
 
     // Every reason except a held lock is still an error.
-    assert!(matches!(silent(1, &ran).await, Err(LockError::NoLocker)));
+    assert_matches!(silent(1, &ran).await, Err(LockError::NoLocker));
     assert!(unit(1).await.is_err());
     assert_eq!(bare(1).await, Some(0));
 }

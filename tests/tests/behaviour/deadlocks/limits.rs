@@ -1,5 +1,7 @@
 //! Deadlocks that a limit of a wait, or a maximum hold, would end later.
 
+use std::assert_matches;
+
 use futures_util::future::join_all;
 use tasklock::{LockError, Locker, LockerBuilder, OnLost, RetryPolicy};
 use tasklock_tests::{Seen, logged};
@@ -109,7 +111,7 @@ async fn the_holder_with_the_first_maximum_hold_gets_the_deadlock() {
         for (later, processes) in LATER.into_iter().flat_map(|later| [(later, 1), (later, 2)]) {
             let [(one, _), (two, _)] = pair(processes, fails);
             let errors = errors([first(&one), later(&two)]).await;
-            assert!(matches!(errors[..], [Some(LockError::Deadlock { .. }), None]), "case {number}: {errors:?}");
+            assert_matches!(errors[..], [Some(LockError::Deadlock { .. }), None], "case {number}: {errors:?}");
         }
     }
 }
@@ -125,7 +127,7 @@ async fn a_longer_limit_comes_first_if_it_has_begun_earlier() {
     });
     sleep(S(41)).await;
     let errors = errors([early, late]).await;
-    assert!(matches!(errors[..], [Some(LockError::Timeout { .. }), None]), "{errors:?}");
+    assert_matches!(errors[..], [Some(LockError::Timeout { .. }), None]);
 }
 
 /// The other program relies on that limit, and does not expect an error.
@@ -139,7 +141,7 @@ async fn no_wait_ends_early_if_the_first_limit_is_in_a_process_that_only_logs() 
     assert_eq!(seen.count("Deadlock {"), 1);
     assert!(!tasks.iter().any(Task::is_finished));
     let errors = errors(tasks).await;
-    assert!(matches!(errors[..], [Some(LockError::Timeout { .. }), None]), "{errors:?}");
+    assert_matches!(errors[..], [Some(LockError::Timeout { .. }), None]);
 }
 
 /// tasklock cannot tell `select!` from `join!`. The manual says so, and advises `any`.
@@ -159,7 +161,7 @@ async fn select_counts_as_a_deadlock_and_any_does_not() {
         let either = one.any(["b", "spare"]);
         let takes_any = inside(one.key("a"), async move { either.acquire().await.map(drop) });
         let errors = errors([takes_any, nest(&two, "b", "a")]).await;
-        assert!(matches!(errors[..], [None, None]), "{errors:?}");
+        assert_matches!(errors[..], [None, None]);
         assert_eq!(seen.count("Deadlock") + seen_by_two.count("Deadlock"), 0);
     }
 }

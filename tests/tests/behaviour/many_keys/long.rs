@@ -1,6 +1,6 @@
 //! Calls with very many keys or tasks. A cost that grows with their square would keep each test busy for many minutes.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use tasklock::{LockError, Locker, MemoryLock};
 use tasklock_tests::other;
@@ -16,7 +16,7 @@ async fn a_body_runs_under_the_most_keys() {
     let lock = Locker::new(MemoryLock::new()).unwrap();
     let body = async {
         for key in keys(MOST) {
-            assert!(matches!(lock.acquire(key).await, Err(LockError::WouldDeadlock { .. })));
+            assert_matches!(lock.acquire(key).await, Err(LockError::WouldDeadlock { .. }));
             yield_now().await;
         }
     };

@@ -1,6 +1,9 @@
 //! The advice that `doctor` prints.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    assert_matches,
+    time::{Duration, SystemTime},
+};
 
 use aws_smithy_http_client::test_util::infallible_client_fn;
 use serde_json::{Value, json};
@@ -56,7 +59,7 @@ async fn a_missing_right_to_write_is_named_and_other_rights_are_optional() {
         emulator.proxy().always(kind, "", Fault::Answer(400, "AccessDeniedException"));
     }
     let found = advice(emulator.store()).await;
-    assert!(matches!(&found[..], [only] if only.contains("allow dynamodb:UpdateItem")), "{found:?}");
+    assert_matches!(&found[..], [only] if only.contains("allow dynamodb:UpdateItem"));
     let unchecked = Locker::new(emulator.store()).unwrap().findings().await.unwrap().unchecked;
     let needs: Vec<_> = unchecked.iter().map(|check| &check.needs).collect();
     assert_eq!(needs, ["the right dynamodb:DescribeTable", "the right dynamodb:DescribeTimeToLive"]);

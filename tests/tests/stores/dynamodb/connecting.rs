@@ -1,6 +1,6 @@
 //! Reaching the table: temporary errors, credentials that expire, ARNs and proxies.
 
-use std::{error::Error as _, fs, process::Stdio, time::Duration};
+use std::{assert_matches, error::Error as _, fs, process::Stdio, time::Duration};
 
 use tasklock::{LockError, Locker, dynamodb::DynamoError};
 use tasklock_tests::{
@@ -101,7 +101,7 @@ async fn a_denial_keeps_the_reason_and_names_the_key_of_the_check() {
     assert!(error.to_string().contains("kms:Decrypt") && !error.to_string().contains("?check"), "{error}");
     // Programs may compare the code.
     for error in [error.source().unwrap().downcast_ref().unwrap(), &emulator.store().check().await.unwrap_err()] {
-        assert!(matches!(error, DynamoError::Denied { code, .. } if code == "AccessDeniedException"), "{error}");
+        assert_matches!(error, DynamoError::Denied { code, .. } if code == "AccessDeniedException");
     }
 }
 

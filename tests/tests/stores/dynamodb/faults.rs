@@ -1,6 +1,9 @@
 //! Faults between the SDK and the table, and their effect on locks.
 
-use std::time::{Duration, Instant};
+use std::{
+    assert_matches,
+    time::{Duration, Instant},
+};
 
 use futures_util::future::join_all;
 use tasklock::{
@@ -143,7 +146,7 @@ async fn a_refused_connection_is_not_an_unknown_outcome() {
     let store = emulator.store();
     drop(emulator);
     let error = store.try_acquire(&request("job", TTL)).await.unwrap_err();
-    assert!(matches!(refused(&error), DynamoError::NotSent { passing: true, .. }), "{error}");
+    assert_matches!(refused(&error), DynamoError::NotSent { passing: true, .. }, "{error}");
     assert_eq!(error.applied(), Applied::No);
 }
 
@@ -222,8 +225,8 @@ async fn an_attempt_after_its_withdrawal_acquires_nothing() {
     }
     assert_eq!(emulator.held(), 0, "a withdrawn attempt acquired the lock");
     let error = store.try_acquire(&late[0]).await.unwrap_err();
-    assert!(matches!(refused(&error), DynamoError::Withdrawn), "{error}");
-    assert!(matches!(store.try_acquire(&request("job", TTL)).await, Ok(AcquireReply::Granted(_))));
+    assert_matches!(refused(&error), DynamoError::Withdrawn, "{error}");
+    assert_matches!(store.try_acquire(&request("job", TTL)).await, Ok(AcquireReply::Granted(_)));
 }
 
 /// An acquisition is dropped while its request is delayed. The request arrives later, and must not acquire the lock.
@@ -296,7 +299,7 @@ async fn a_renewal_that_arrives_after_a_take_over_changes_nothing() {
     let item = emulator.item("job").unwrap();
     gate.open();
     let outcome = renewal.await.unwrap();
-    assert!(matches!(outcome[..], [Ok(RenewReply::NotHeld)]), "{outcome:?}");
+    assert_matches!(outcome[..], [Ok(RenewReply::NotHeld)]);
     assert_eq!(emulator.item("job").unwrap(), item, "a late renewal changed the item");
     // The old holder's release changes nothing either.
     assert_eq!(old.release(&Claim::of(&holder)).await.unwrap(), ReleaseReply::NotHeld);
@@ -323,7 +326,7 @@ async fn one_hung_renewal_does_not_end_other_leases() {
     for (n, outcome) in outcomes.iter().enumerate() {
         match outcome {
             Err(error) if n == 7 => assert_eq!(error.applied(), Applied::Unknown, "{error}"),
-            outcome => assert!(matches!(outcome, Ok(RenewReply::Held { .. })), "{n}: {outcome:?}"),
+            outcome => assert_matches!(outcome, Ok(RenewReply::Held { .. }), "{n}: {outcome:?}"),
         }
     }
     // With a locker, only the lease whose renewals hang is lost.
@@ -354,7 +357,7 @@ async fn the_item_is_read_if_a_refusal_does_not_contain_it() {
     assert_eq!(busy.holder.unwrap().owner.name(), "a test");
     assert_eq!(emulator.proxy().seen(), [Kind::Acquire, Kind::Read]);
     refuse();
-    assert!(matches!(store.try_acquire(&holder).await, Ok(AcquireReply::Granted(_))), "its own lease ID was not known");
+    assert_matches!(store.try_acquire(&holder).await, Ok(AcquireReply::Granted(_)), "its own lease ID was not known");
 }
 
 /// If the SDK repeats requests, a release that finds the lock free may be a repetition, and counts as released. It does
@@ -368,7 +371,7 @@ async fn a_release_after_another_holder_is_no_repetition() {
     let mut claim = Claim::of(&lost);
     claim.token = grant.token;
     assert!(store.revoke(&lost.key, None).await.unwrap());
-    assert!(matches!(store.try_acquire(&next).await, Ok(AcquireReply::Granted(_))));
+    assert_matches!(store.try_acquire(&next).await, Ok(AcquireReply::Granted(_)));
     assert_eq!(store.release(&Claim::of(&next)).await.unwrap(), ReleaseReply::Released);
     assert_eq!(store.release(&claim).await.unwrap(), ReleaseReply::NotHeld);
 }
@@ -430,7 +433,7 @@ async fn an_outage_is_not_reported_as_contention() {
     let lock = Locker::new(emulator.store()).unwrap();
     let error = lock.key("job").patience(Duration::from_millis(200)).acquire().await.unwrap_err();
     assert!(!error.is_contended() && error.is_retryable(), "{error}");
-    assert!(matches!(&error, LockError::Backend(e) if matches!(refused(e), DynamoError::Throttled { .. })), "{error}");
+    assert_matches!(&error, LockError::Backend(e) if matches!(refused(e), DynamoError::Throttled { .. }));
     // An error that no retry can fix is returned at once.
     emulator.proxy().clear();
     emulator.proxy().always(Kind::Acquire, "", Fault::Answer(400, "AccessDeniedException"));

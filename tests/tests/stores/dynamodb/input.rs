@@ -1,6 +1,6 @@
 //! Invalid settings, tables and items. Each error says how to fix the problem.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use aws_smithy_http_client::test_util::infallible_client_fn;
 use serde_json::{Value, json};
@@ -63,7 +63,7 @@ async fn a_missing_table() {
     let emulator = Emulator::empty();
     let store = emulator.store();
     let error = store.check().await.unwrap_err();
-    assert!(matches!(&error, DynamoError::NoTable { table } if table == TABLE), "{error}");
+    assert_matches!(&error, DynamoError::NoTable { table } if table == TABLE);
     for error in [
         store.try_acquire(&request("job", TTL)).await.unwrap_err(),
         store.ping().await.unwrap_err(),
@@ -89,7 +89,7 @@ async fn a_table_with_another_schema() {
             store.create_table([("", ""); 0]).await.unwrap_err(),
             cause(&store.try_acquire(&request("job", TTL)).await.unwrap_err()).clone(),
         ] {
-            assert!(matches!(error, DynamoError::KeySchema { .. }), "{key} {kind}: {error}");
+            assert_matches!(error, DynamoError::KeySchema { .. }, "{key} {kind}: {error}");
         }
     }
 }
@@ -125,7 +125,7 @@ async fn throttling_keeps_the_reason_of_aws() {
         let error = store.try_acquire(&request("job", TTL)).await.unwrap_err();
         assert!([REASON, "Check for a hot key"].iter().all(|part| error.to_string().contains(part)), "{error}");
         // Programs may compare the code.
-        assert!(matches!(cause(&error), DynamoError::Throttled { code: bare, .. } if bare == code), "{error:?}");
+        assert_matches!(cause(&error), DynamoError::Throttled { code: bare, .. } if bare == code, "{error:?}");
     }
 }
 
@@ -357,7 +357,7 @@ async fn old_withdrawals_are_forgotten() {
     emulator.put(&item);
     for withdrawn in [&last, &before] {
         let error = store.try_acquire(withdrawn).await.unwrap_err();
-        assert!(matches!(cause(&error), DynamoError::Withdrawn), "{error}");
+        assert_matches!(cause(&error), DynamoError::Withdrawn, "{error}");
     }
     let all = |name: &str| {
         serde_json::to_value(&emulator.item("job").unwrap()[name]).unwrap()["SS"].as_array().unwrap().len()
@@ -374,7 +374,7 @@ async fn old_withdrawals_are_forgotten() {
     );
     for withdrawn in [&last, &now, &again] {
         let error = store.try_acquire(withdrawn).await.unwrap_err();
-        assert!(matches!(cause(&error), DynamoError::Withdrawn), "{error}");
+        assert_matches!(cause(&error), DynamoError::Withdrawn, "{error}");
     }
     store.try_acquire(&before).await.unwrap();
     assert_eq!(emulator.held(), 1, "withdrawals from two periods ago must be forgotten");

@@ -1,6 +1,9 @@
 //! The number of requests to the table. DynamoDB bills each request.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::{
+    assert_matches,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use tasklock::{
     LockError, Locker, Renew, RetryPolicy, Ttl, When,
@@ -66,7 +69,7 @@ async fn giving_up_takes_no_request() {
     // The only attempt is answered long before the timeout. An attempt in progress would need a withdrawal.
     let seldom = RetryPolicy::fixed(Duration::from_secs(60));
     let error = there.key("job").retry(seldom).wait(Duration::from_secs(2)).acquire().await.unwrap_err();
-    assert!(matches!(error, LockError::Timeout { .. }), "{error}");
+    assert_matches!(error, LockError::Timeout { .. });
     until_quiet(&there).await;
     assert_eq!(emulator.proxy().count(Kind::Release) + emulator.proxy().count(Kind::Withdraw), 0);
     assert_eq!(emulator.proxy().count(Kind::Acquire), 2, "{:?}", emulator.proxy().seen());

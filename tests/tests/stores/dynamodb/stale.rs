@@ -1,6 +1,6 @@
 //! Take-over from holders that no longer renew. Each client measures the lease on its own clock.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use serde_json::json;
 use tasklock::{
@@ -80,7 +80,7 @@ async fn the_ttl_of_the_holder_counts() {
         claim.ttl = Ttl::For(LEASE * 6);
         claim
     };
-    assert!(matches!(holder.renew(&[claim]).await[..], [Ok(RenewReply::Held { .. })]));
+    assert_matches!(holder.renew(&[claim]).await[..], [Ok(RenewReply::Held { .. })]);
     assert_eq!(busy_for(&store, &request("long", LEASE)).await, Some(LEASE * 6));
 }
 
@@ -94,7 +94,7 @@ async fn a_holder_that_renews_is_never_taken_over() {
     for _ in 0..20 {
         busy_for(&store, &request("job", LEASE)).await;
         advance(LEASE / 2).await;
-        assert!(matches!(holder.renew(&[Claim::of(&held)]).await[..], [Ok(RenewReply::Held { .. })]));
+        assert_matches!(holder.renew(&[Claim::of(&held)]).await[..], [Ok(RenewReply::Held { .. })]);
         advance(LEASE / 2 + MOMENT).await;
     }
     assert_eq!(holder.release(&Claim::of(&held)).await.unwrap(), ReleaseReply::Released);
@@ -182,7 +182,7 @@ async fn a_client_can_take_over_from_itself() {
     let second = granted(&store, &next).await;
     assert_eq!(second, first + 1);
     // The old lease is lost. The next request must wait for a whole lease of the new holder.
-    assert!(matches!(store.renew(&[Claim::of(&lost)]).await[..], [Ok(RenewReply::NotHeld)]));
+    assert_matches!(store.renew(&[Claim::of(&lost)]).await[..], [Ok(RenewReply::NotHeld)]);
     assert_eq!(busy_for(&store, &lost).await, Some(LEASE));
     advance(LEASE - MOMENT).await;
     assert_eq!(busy_for(&store, &request("job", LEASE)).await, Some(MOMENT));

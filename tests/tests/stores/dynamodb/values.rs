@@ -1,6 +1,6 @@
 //! Values that belong to locks, and the list of held locks.
 
-use std::{cell::Cell, collections::HashSet, time::Duration};
+use std::{assert_matches, cell::Cell, collections::HashSet, time::Duration};
 
 use serde_json::json;
 use tasklock::{
@@ -47,7 +47,7 @@ async fn a_lost_reply_is_an_unknown_outcome_although_the_client_retries() {
     let value = Locker::new(store).unwrap().value("version");
     emulator.proxy().next(Kind::Value, Fault::LoseReply);
     let lost = value.set_if(When::Less(7), "7", MINUTE).await;
-    assert!(matches!(&lost, Err(LockError::Backend(error)) if error.applied() == Applied::Unknown), "{lost:?}");
+    assert_matches!(&lost, Err(LockError::Backend(error)) if error.applied() == Applied::Unknown);
     assert_eq!(emulator.proxy().count(Kind::Value), 1);
 
     // More often than the backend itself retries.

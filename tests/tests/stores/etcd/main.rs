@@ -7,8 +7,8 @@ mod partitions;
 mod security;
 
 use std::{
-    future::pending,
-    future::ready,
+    assert_matches,
+    future::{pending, ready},
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -155,7 +155,7 @@ async fn a_revision_that_is_used_again_is_another_version() {
     write(&after, "job", None).await;
     assert_eq!(first.revision(), second.revision());
     let reply = after.replace(&Record::new("job"), &old).await.unwrap();
-    assert!(matches!(reply.value, Write::Conflict(Some(_))), "{reply:?}");
+    assert_matches!(reply.value, Write::Conflict(Some(_)), "{reply:?}");
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! What tasklock stores in a Lease, and what it leaves alone.
 
+use std::assert_matches;
+
 use serde_json::json;
 use tasklock::record::{Record, RecordStore as _, Write, name_of};
 use tasklock_tests::servers::{
@@ -62,7 +64,7 @@ async fn a_list_has_pages_and_only_valid_records() {
         server.create(&leases(&namespace), json!({ "metadata": metadata })).await;
     }
     for key in 0..201 {
-        assert!(matches!(store.create(&Record::new(key.to_string())).await.unwrap().value, Write::Written(_)));
+        assert_matches!(store.create(&Record::new(key.to_string())).await.unwrap().value, Write::Written(_));
     }
     let first = store.list("", None).await.unwrap();
     let second = store.list("", Some(&first.next.unwrap())).await.unwrap();

@@ -1,5 +1,7 @@
 //! The Role of the documentation, and smaller ones.
 
+use std::assert_matches;
+
 use tasklock::{
     Locker,
     record::{Record, RecordStore as _, Write},
@@ -91,7 +93,7 @@ async fn a_role_may_name_the_only_lease() {
     assert_eq!(log.count("Role"), 0, "{:?}", log.lines());
     assert_eq!(findings(&lock).await, ["list", "delete"].map(|verb| format!("no right to {verb} Leases")));
     let store = Kubernetes::shared().await.connect(&url).await.store().clone();
-    assert!(matches!(store.create(&Record::new("tasklock:job")).await.unwrap().value, Write::Conflict(_)));
+    assert_matches!(store.create(&Record::new("tasklock:job")).await.unwrap().value, Write::Conflict(_));
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! Closed connections, dropped requests, odd settings and failovers on MySQL.
 
 use std::{
+    assert_matches,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::SeqCst},
@@ -37,7 +38,7 @@ async fn replace(store: &MySqlStore, key: &str, version: u128) -> u128 {
 
 async fn create(store: &MySqlStore, key: &str) -> u128 {
     let record = Record::new(key);
-    assert!(matches!(store.create(&record).await.unwrap().value, Write::Written(_)));
+    assert_matches!(store.create(&record).await.unwrap().value, Write::Written(_));
     record.write_id()
 }
 

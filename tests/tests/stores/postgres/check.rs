@@ -1,6 +1,6 @@
 //! The database rejects the late writes of a former holder.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use tasklock::{Guard, LockError, Locker, LossReason, Renew, postgres::CheckIn as _};
 use tasklock_tests::{
@@ -60,7 +60,7 @@ async fn the_next_holder_waits_for_the_transaction() {
         transaction.commit().await.unwrap();
         let next = next.await.unwrap();
         let late = client.transaction().await.unwrap();
-        assert!(matches!(guard.check_in(&late).await, Err(LockError::Lost { .. })), "{level}");
+        assert_matches!(guard.check_in(&late).await, Err(LockError::Lost { .. }), "{level}");
         drop(late);
         next.release().await.unwrap();
     }
@@ -114,7 +114,7 @@ async fn a_transaction_that_began_before_the_lock_is_refused() {
     let early = client.transaction().await.unwrap();
     early.simple_query("SELECT 1 FROM pg_class LIMIT 1").await.unwrap();
     let guard = lock.acquire(&key).await.unwrap();
-    assert!(matches!(guard.check_in(&early).await, Err(LockError::Lost { .. })));
+    assert_matches!(guard.check_in(&early).await, Err(LockError::Lost { .. }));
 }
 
 #[tokio::test]
@@ -126,7 +126,7 @@ async fn the_error_has_the_reason_of_the_loss() {
     assert_eq!(guard.lost().await, LossReason::Revoked);
     let transaction = client.transaction().await.unwrap();
     let refused = guard.check_in(&transaction).await.unwrap_err();
-    assert!(matches!(refused, LockError::Lost { reason: LossReason::Revoked, .. }), "{refused}");
+    assert_matches!(refused, LockError::Lost { reason: LossReason::Revoked, .. });
 }
 
 /// A job queue in which two workers must never finish one job.

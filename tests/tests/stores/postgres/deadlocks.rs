@@ -1,6 +1,6 @@
 //! Statements that change several locks must not wait for each other in a circle.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use tasklock::{
     Ttl,
@@ -59,7 +59,7 @@ async fn new_readers_and_a_call_for_several_keys() {
         let mut claims: Vec<_> = all.iter().map(Claim::of).collect();
         claims.iter_mut().for_each(|claim| claim.mode = Mode::Shared);
         for reply in here.renew(&claims).await {
-            assert!(matches!(reply, Ok(RenewReply::Held { .. })), "{reply:?}");
+            assert_matches!(reply, Ok(RenewReply::Held { .. }));
         }
         release(&here, all).await;
     }
@@ -97,6 +97,6 @@ async fn a_new_reader_and_its_release() {
         step.commit().await.unwrap();
     };
     let (released, renewed, ()) = tokio::join!(release, renewal, end);
-    assert!(matches!(released, Ok(ReleaseReply::Released)), "{released:?}");
-    assert!(matches!(renewed, Ok(RenewReply::NotHeld)), "{renewed:?}");
+    assert_matches!(released, Ok(ReleaseReply::Released));
+    assert_matches!(renewed, Ok(RenewReply::NotHeld));
 }

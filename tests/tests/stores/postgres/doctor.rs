@@ -1,5 +1,7 @@
 //! The advice for `doctor`, as a role without special rights gets it.
 
+use std::assert_matches;
+
 use tasklock_tests::{
     eventually,
     servers::{
@@ -20,7 +22,7 @@ async fn unchecked(url: &str) -> Vec<String> {
 /// Checks that there is one advice, and returns its first statement.
 async fn the_advice(url: &str, finding: &str) -> String {
     let advice = advice(url).await;
-    assert!(matches!(&advice[..], [one] if one.contains(finding)), "{finding}: {advice:?}");
+    assert_matches!(&advice[..], [one] if one.contains(finding), "{finding}: {advice:?}");
     advice[0].split_once("xecute `").and_then(|(_, rest)| rest.split('`').next()).unwrap_or_default().to_owned()
 }
 

@@ -1,6 +1,6 @@
 //! Faults of a server: ended and half-open connections, restarts, failovers, a wrong clock.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use tasklock::{
     LockError, Renew, Ttl,
@@ -113,7 +113,7 @@ async fn a_read_only_server_is_an_outage() {
     server.admin("ALTER ROLE service SET default_transaction_read_only = on").await;
     server.admin("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'service'").await;
     let error = lock.acquire("job").await.unwrap_err();
-    assert!(matches!(&error, LockError::Backend(outage) if outage.is_retryable()), "{error:?}");
+    assert_matches!(&error, LockError::Backend(outage) if outage.is_retryable());
     server.admin("ALTER ROLE service RESET default_transaction_read_only").await;
     server.admin("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'service'").await;
     eventually("the lock", async || lock.acquire("job").await.is_ok()).await;
@@ -127,16 +127,16 @@ async fn a_half_open_connection_loses_no_notification() {
     // Only notifications pass through the proxy.
     let url = format!("{}?direct={}?application_name=frozen", server.plain_url(), url_at(proxy.port()));
     let store = client(&url).await;
-    assert!(matches!(soon("the first connection", store.event()).await, Event::Recheck));
+    assert_matches!(soon("the first connection", store.event()).await, Event::Recheck);
     let held = locker(&server.url()).await.acquire(key.as_str()).await.unwrap();
     let (owner, now) = (Owner::this_process(), Clock::current().now());
     let waiter = Request::new(key, LeaseId::fresh(), Ttl::Never, Intent::Wait, owner, now);
-    assert!(matches!(store.try_acquire(&waiter).await, Ok(AcquireReply::Busy(_))));
+    assert_matches!(store.try_acquire(&waiter).await, Ok(AcquireReply::Busy(_)));
 
     proxy.freeze();
-    assert!(matches!(soon("the second connection", store.event()).await, Event::Recheck));
+    assert_matches!(soon("the second connection", store.event()).await, Event::Recheck);
     // The waiter has polled meanwhile.
-    assert!(matches!(store.try_acquire(&waiter).await, Ok(AcquireReply::Busy(_))));
+    assert_matches!(store.try_acquire(&waiter).await, Ok(AcquireReply::Busy(_)));
     let old_first = "SELECT pid FROM pg_stat_activity WHERE application_name = 'frozen' ORDER BY backend_start";
     let sessions = async || admin.query(old_first, &[]).await.unwrap();
     eventually("no further sessions", async || sessions().await.len() == 2).await;
@@ -168,7 +168,7 @@ async fn tokens_rise_after_a_failover() {
     let new = soon("the lost lock", there.acquire(&key)).await.unwrap();
     assert!(new.fencing_token() > old.fencing_token(), "{new:?} {old:?}");
     let mut client = replica.client().await;
-    assert!(matches!(old.check_in(&client.transaction().await.unwrap()).await, Err(LockError::Lost { .. })));
+    assert_matches!(old.check_in(&client.transaction().await.unwrap()).await, Err(LockError::Lost { .. }));
     new.check_in(&client.transaction().await.unwrap()).await.unwrap();
     kept.extend(Duration::from_secs(30)).await.unwrap();
 }

@@ -1,6 +1,6 @@
 //! The recipe of `docs/protecting-data.md` for sqlx.
 
-use std::{pin::pin, time::Duration};
+use std::{assert_matches, pin::pin, time::Duration};
 
 use sqlx::{AssertSqlSafe, PgPool, Postgres, Transaction, postgres::PgConnectOptions};
 use tasklock::{Lease, LockError, LossReason, Renew};
@@ -110,7 +110,7 @@ async fn assert_lost(lease: &Lease, transaction: &mut Transaction<'static, Postg
     let error = sqlx::raw_sql(AssertSqlSafe(lease.check_statement())).execute(&mut **transaction).await.unwrap_err();
     let sqlstate = error.as_database_error().and_then(|error| error.code()).unwrap();
     assert_eq!(sqlstate, "40001");
-    assert!(matches!(lease.check_error(&sqlstate), Some(LockError::Lost { .. })));
+    assert_matches!(lease.check_error(&sqlstate), Some(LockError::Lost { .. }));
 }
 
 #[tokio::test]

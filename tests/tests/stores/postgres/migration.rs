@@ -1,7 +1,7 @@
 //! The script that creates and upgrades the schema.
 
 use std::{
-    fs,
+    assert_matches, fs,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
@@ -318,7 +318,7 @@ async fn a_later_format_is_refused_and_left_alone() {
     assert!(error.contains("has format 2"), "{error}");
     let error = tasklock::connect(format!("{}?migrate=true", server.admin_url())).await.unwrap_err();
     assert!(!error.is_retryable() && error.to_string().contains("upgrade tasklock in this program"), "{error}");
-    assert!(matches!(&error, tasklock::LockError::Backend(error) if error.repair().is_some()), "{error:?}");
+    assert_matches!(&error, tasklock::LockError::Backend(error) if error.repair().is_some());
 }
 
 #[tokio::test]

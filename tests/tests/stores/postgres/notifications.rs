@@ -1,6 +1,6 @@
 //! Waiters are notified if that is possible, and poll otherwise.
 
-use std::{future::ready, time::Duration};
+use std::{assert_matches, future::ready, time::Duration};
 
 use tasklock::{
     backend::{AcquireReply, AsyncLock as _, Claim, Intent, Request, WaitReply},
@@ -20,14 +20,14 @@ use super::connections::request;
 /// Returns a holder and a waiter of one client.
 async fn holder_and_waiter(store: &PostgresLock, key: &str) -> (Claim, Request) {
     let (holder, waiter) = (request(key, Intent::Try), request(key, Intent::Wait));
-    assert!(matches!(store.try_acquire(&holder).await, Ok(AcquireReply::Granted(_))));
-    assert!(matches!(store.try_acquire(&waiter).await, Ok(AcquireReply::Busy(_))));
+    assert_matches!(store.try_acquire(&holder).await, Ok(AcquireReply::Granted(_)));
+    assert_matches!(store.try_acquire(&waiter).await, Ok(AcquireReply::Busy(_)));
     (Claim::of(&holder), waiter)
 }
 
 async fn notifies(store: &PostgresLock, (holder, waiter): (Claim, Request)) {
     store.release(&holder).await.unwrap();
-    assert!(matches!(soon("a notification", store.wait(&waiter)).await, Ok(WaitReply::Granted(_))));
+    assert_matches!(soon("a notification", store.wait(&waiter)).await, Ok(WaitReply::Granted(_)));
 }
 
 /// The connection that shows that this waiter lives may execute the release, too.
@@ -104,7 +104,7 @@ async fn waiters_poll_while_the_queue_of_notifications_is_full() {
     let empty_queue = fill_queue(&server).await;
     let later = locker(&server.url()).await;
     let advice = later.advice().await.unwrap();
-    assert!(matches!(&advice[..], [one] if one.found.contains("queue of notifications")), "{advice:?}");
+    assert_matches!(&advice[..], [one] if one.found.contains("queue of notifications"));
     for (holder, waiter) in [(&later, earlier.clone()), (&earlier, later.clone())] {
         let held = holder.acquire("job").await.unwrap();
         let waiting = tokio::spawn(async move { waiter.acquire("job").await });

@@ -1,5 +1,7 @@
 //! `start_offline=true`, with servers that turn out to differ from what their address promises.
 
+use std::assert_matches;
+
 use tasklock::{LockError, Ticket, Ttl, connect};
 use tasklock_tests::{
     name,
@@ -34,7 +36,7 @@ async fn on_revision_4_tickets_become_unsupported() {
     let lock = connect(url).await.unwrap();
     let parked = lock.ticket("job", &Ticket::new(Ttl::Never).unwrap());
     let (begun_offline, ()) = tokio::join!(biased; parked.renew(), async { gates.open() });
-    assert!(matches!(begun_offline, Err(LockError::TicketEnded { .. })), "{begun_offline:?}");
-    assert!(matches!(parked.renew().await, Err(LockError::Unsupported { .. })));
+    assert_matches!(begun_offline, Err(LockError::TicketEnded { .. }));
+    assert_matches!(parked.renew().await, Err(LockError::Unsupported { .. }));
     assert_eq!(lock.all(["a", "b"]).acquire().await.unwrap().len(), 2);
 }

@@ -89,6 +89,8 @@ async fn all_adds_few_entries_to_pg_stat_statements() {
 
 #[cfg(feature = "stress")]
 mod long {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test]
@@ -98,7 +100,7 @@ mod long {
         let _held = locker(&url).await.semaphore(&key, 1).acquire().await.unwrap();
         let waiter = locker(&url).await.semaphore(&key, 1).retry(RetryPolicy::default().max_attempts(2));
         let error = tasklock_tests::soon("the wait ends", waiter.acquire()).await.unwrap_err();
-        assert!(matches!(error, LockError::Timeout { .. }), "{error}");
+        assert_matches!(error, LockError::Timeout { .. });
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

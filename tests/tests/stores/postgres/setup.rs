@@ -1,6 +1,6 @@
 //! What a service needs, and the errors if something is missing.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::{assert_matches, sync::atomic::Ordering::Relaxed};
 
 use tasklock::{LockError, Locker, postgres::PostgresConfig};
 use tasklock_tests::{
@@ -15,7 +15,7 @@ use tasklock_tests::{
 
 async fn refused(url: &str) -> String {
     let error = PostgresConfig::from_url(url).unwrap().connect().await.unwrap_err();
-    assert!(matches!(error, LockError::Backend(_)), "{error:?}");
+    assert_matches!(error, LockError::Backend(_));
     error.to_string()
 }
 

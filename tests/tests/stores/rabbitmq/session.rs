@@ -1,6 +1,6 @@
 //! Holders and waiters when the broker, the connection or the queue fails.
 
-use std::sync::OnceLock;
+use std::{assert_matches, sync::OnceLock};
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::{Either, join, join_all, select};
@@ -199,7 +199,7 @@ async fn a_subscription_that_the_broker_has_repeated_does_not_keep_the_lock() {
     let held = first.acquire(&key).await.unwrap();
     let waiter = client(&broker.url()).await;
     let request = request(&key);
-    assert!(matches!(waiter.try_acquire(&request).await.unwrap(), AcquireReply::Busy(_)));
+    assert_matches!(waiter.try_acquire(&request).await.unwrap(), AcquireReply::Busy(_));
     let repeat = format!(
         r#"[Entry] = [Entry || Entry <- rabbit_amqqueue:consumers_all(<<"/">>), lists:member({{consumer_tag, <<"{tag}">>}}, Entry)],
         {{ok, Queue}} = rabbit_amqqueue:lookup(proplists:get_value(queue_name, Entry)),
@@ -258,7 +258,7 @@ async fn strong_fencing_is_refused() {
     let error = builder(&url).await.demand(Demand::new().fencing(Fencing::Strong)).build().unwrap_err();
     assert!(error.to_string().contains("Strong") && error.to_string().contains("Weak"), "{error}");
     let error = builder(&url).await.demand(Demand::new().server_expiry()).build().unwrap_err();
-    assert!(matches!(error, LockError::Unsupported { backend: "rabbitmq", .. }), "{error}");
+    assert_matches!(error, LockError::Unsupported { backend: "rabbitmq", .. });
     assert!(builder(&url).await.demand(Demand::new().fencing(Fencing::Weak).fair().notifies()).build().is_ok());
 }
 
@@ -406,7 +406,7 @@ mod long {
             lock.acquire(&known[1]).await.unwrap().release().await.unwrap();
         }
         let advice = lock.advice().await.unwrap();
-        assert!(matches!(&advice[..], [only] if only.change.contains("set_permissions")), "{advice:?}");
+        assert_matches!(&advice[..], [only] if only.change.contains("set_permissions"));
         assert_eq!(other.advice().await.unwrap(), []);
         held.extend(Duration::from_secs(20)).await.unwrap();
     }

@@ -1,6 +1,6 @@
 //! How many calls, commands and allocations a lock needs, and how steps share calls.
 
-use std::{collections::BTreeMap, pin::pin, time::Duration};
+use std::{assert_matches, collections::BTreeMap, pin::pin, time::Duration};
 
 use tasklock::{
     Locker, Ttl,
@@ -67,7 +67,7 @@ fn an_uncontended_lock_makes_few_allocations() {
         let server = RedisServer::start();
         let counts = [allocations("memory:").await, allocations(&server.url()).await];
         // With the feature `metrics`, a debug build makes the labels of metrics even without a recorder.
-        assert!(matches!(counts, [5, 25] | [15, 36]), "allocations on memory and on Redis: {counts:?}");
+        assert_matches!(counts, [5, 25] | [15, 36], "allocations on memory and on Redis: {counts:?}");
     };
     in_own_process(|_| {}, || Builder::new_current_thread().enable_all().build().unwrap().block_on(count()));
 }
@@ -165,7 +165,7 @@ async fn many_renewals_share_few_calls() {
     let mut claims = Vec::new();
     for i in 0..300 {
         let request = request(&format!("job {i}"), Intent::Try);
-        assert!(matches!(client.try_acquire(&request).await, Ok(AcquireReply::Granted(_))));
+        assert_matches!(client.try_acquire(&request).await, Ok(AcquireReply::Granted(_)));
         claims.push(Claim::of(&request));
     }
     let unknown = Claim::of(&request("job 7", Intent::Try));

@@ -1,6 +1,6 @@
 //! Thousands of holders and waiters of one lock. No call does too much at once, and no waiter is forgotten.
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{assert_matches, collections::HashSet, sync::Arc, time::Duration};
 
 use tasklock::{
     RedisConfig, RedisLock, Ttl,
@@ -73,7 +73,7 @@ async fn twenty_thousand_readers_get_the_lock_in_parts() {
     let (writer, mut readers) = (Peer::gone(), lock.listener().await);
     let mut sender = Sender::to(&lock).await;
     // On a busy machine, the readers need longer to enter the queue than a usual lease of a holder or waiter lasts.
-    assert!(matches!(lock.step("try", &writer.member, 600_000).await, Said::Granted(_)));
+    assert_matches!(lock.step("try", &writer.member, 600_000).await, Said::Granted(_));
     let members = members_of(&readers, READERS);
     for some in members.chunks(1_000) {
         sender.all("wait shared", some).await;
@@ -99,8 +99,9 @@ async fn twenty_thousand_readers_get_the_lock_in_parts() {
                     lock.server.reset_counts().await;
                 }
                 let (answer, _) = sender.one("poll shared", words[1]).await;
-                assert!(
-                    matches!(answer, Value::Int(1..)),
+                assert_matches!(
+                    answer,
+                    Value::Int(1..),
                     "the waiter that continues must be the first of the rest: {answer:?}"
                 );
                 got.push(words[1].to_owned());
@@ -215,9 +216,9 @@ async fn expired_readers_are_removed_in_parts() {
         panic!("a live reader must hold the lock")
     };
     assert!(record.starts_with(living.as_str()), "{record}");
-    assert!(matches!(lock.step("try of7", &Peer::gone().member, TTL).await, Said::Busy { .. }));
+    assert_matches!(lock.step("try of7", &Peer::gone().member, TTL).await, Said::Busy { .. });
     assert_eq!(lock.step("leave", living, 0).await, Said::Yes);
-    assert!(matches!(lock.try_to(&Peer::gone()).await, Said::Granted(_)));
+    assert_matches!(lock.try_to(&Peer::gone()).await, Said::Granted(_));
     assert_eq!(lock.server.ask::<i64>(&["EXISTS", &lock.key("holders"), &lock.key("records")]).await, 0);
 }
 
@@ -230,7 +231,7 @@ async fn the_last_live_reader_releases_the_lock_to_the_writer() {
     let mut sender = Sender::to(&lock).await;
     let dead = members_of(&dead, 300);
     sender.all("try shared", &dead).await;
-    assert!(matches!(lock.step("try shared", &reader.member, TTL).await, Said::Granted(_)));
+    assert_matches!(lock.step("try shared", &reader.member, TTL).await, Said::Granted(_));
     let mut end_all = Pipeline::with_capacity(dead.len());
     for member in &dead {
         end_all.cmd("ZADD").arg(lock.key("holders")).arg(1).arg(member).ignore();
@@ -252,7 +253,7 @@ async fn a_waiter_is_set_aside_only_once() {
     lock.granted(&first).await;
     lock.busy(&away).await;
     assert_eq!(lock.leave(&first).await, Said::Yes);
-    assert!(matches!(lock.try_to(&second).await, Said::Granted(_)));
+    assert_matches!(lock.try_to(&second).await, Said::Granted(_));
     lock.busy(&too).await;
     let mut sender = Sender { owner: "{other}:1:owner".to_owned(), ..Sender::to(&lock).await };
     sender.one("try", &first.member).await;
@@ -261,11 +262,11 @@ async fn a_waiter_is_set_aside_only_once() {
     both.arg(&sender.hash).arg(2).arg(&sender.owner).arg(lock.key("owner"));
     both.arg("leave").arg(&first.member).arg(0).arg("").arg("leave").arg(&second.member).arg(0).arg("");
     let tokens = both.query_async::<Vec<i64>>(&mut sender.connection).await.unwrap();
-    assert!(matches!(tokens[..], [one, other] if one > 0 && other > 0), "both had a lease: {tokens:?}");
-    assert!(matches!(lock.try_to(&third).await, Said::Granted(_)));
+    assert_matches!(tokens[..], [one, other] if one > 0 && other > 0, "both had a lease: {tokens:?}");
+    assert_matches!(lock.try_to(&third).await, Said::Granted(_));
     let mut inbox = Client::open(lock.server.plain_url()).unwrap().get_async_pubsub().await.unwrap();
     inbox.subscribe(format!("tasklock:1:inbox:{}", &away.member[..32])).await.unwrap();
-    assert!(matches!(lock.step("poll", &away.member, TTL).await, Said::Busy { rank: 0, .. }));
+    assert_matches!(lock.step("poll", &away.member, TTL).await, Said::Busy { rank: 0, .. });
     assert_eq!(lock.leave(&third).await, Said::Yes);
     assert!(lock.is_owned_by(&away).await, "{:?}", lock.owner().await);
 }
@@ -277,7 +278,7 @@ async fn readers_behind_dead_waiters_get_the_lock() {
     let mut sender = Sender::to(&lock).await;
     let backends = [client(&lock).await, client(&lock).await];
     let held = request(Mode::Exclusive, Intent::Try);
-    assert!(matches!(backends[0].try_acquire(&held).await, Ok(AcquireReply::Granted(_))));
+    assert_matches!(backends[0].try_acquire(&held).await, Ok(AcquireReply::Granted(_)));
     let dead: Vec<String> = (0..500).map(|_| Peer::gone().member).collect();
     sender.all("wait", &dead).await;
     let mut waiting = JoinSet::new();

@@ -39,6 +39,8 @@ async fn a_lost_subscription_is_no_outage() {
 
 #[cfg(feature = "stress")]
 mod long {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test]
@@ -56,7 +58,7 @@ mod long {
             server.restart();
         };
         let (ended, ()) = tokio::join!(job.run(async {}), restart);
-        assert!(matches!(ended, Ok(tasklock::locks::Once::RunningAt(Some(_)))), "{ended:?}");
+        assert_matches!(ended, Ok(tasklock::locks::Once::RunningAt(Some(_))));
     }
 
     #[tokio::test]

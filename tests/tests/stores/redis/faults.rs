@@ -1,7 +1,7 @@
 //! Servers that are killed, paused, lose their data or become replicas, and clients that die or hang. Every call ends,
 //! and fencing tokens always rise.
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{assert_matches, collections::HashSet, sync::Arc, time::Duration};
 
 use tasklock::{
     Locker, LossReason, Renew, Ttl,
@@ -117,7 +117,7 @@ async fn a_restart_without_its_data_ends_the_lease() {
     let next = got(waiter).await;
     assert!(next.fencing_token() > held.fencing_token(), "fencing tokens did not rise");
     let reason = soon("the holder is notified of the loss", held.lost()).await;
-    assert!(matches!(reason, LossReason::Revoked | LossReason::Unreachable), "{reason:?}");
+    assert_matches!(reason, LossReason::Revoked | LossReason::Unreachable);
     assert_eq!(held.release().await.unwrap(), ReleaseOutcome::AlreadyLost);
     assert!(next.is_held(), "the release of the former holder ended the next lease");
     next.extend(Duration::from_secs(30)).await.unwrap();
@@ -205,19 +205,19 @@ async fn a_waiter_gets_the_lock_after_a_lost_notification() {
     let server = RedisServer::start();
     let (here, there) = (locker(&server).await, server.client().await);
     let held = request("job");
-    assert!(matches!(there.try_acquire(&held).await, Ok(AcquireReply::Granted(_))));
+    assert_matches!(there.try_acquire(&held).await, Ok(AcquireReply::Granted(_)));
     let waiter = waiting(&here, "job", &here, 0).await;
     // Closes the inbox of the waiter, which is the older of the two.
     let clients: String = server.ask(&["CLIENT", "LIST", "TYPE", "pubsub"]).await;
     let id = clients.split_whitespace().find_map(|field| field.strip_prefix("id=")).unwrap();
     assert_eq!(server.ask::<i64>(&["CLIENT", "KILL", "ID", id]).await, 1);
     // This release notifies nobody, unless the waiter has connected again.
-    assert!(matches!(there.release(&Claim::of(&held)).await, Ok(ReleaseReply::Released)));
+    assert_matches!(there.release(&Claim::of(&held)).await, Ok(ReleaseReply::Released));
     assert!(got(waiter).await.is_held());
     // The waiter's inbox is open again.
     let held = here.acquire("job").await.unwrap();
     let waiter = request("job");
-    assert!(matches!(there.try_acquire(&waiter).await, Ok(AcquireReply::Busy(_))));
+    assert_matches!(there.try_acquire(&waiter).await, Ok(AcquireReply::Busy(_)));
     eventually("both clients are subscribed", async || {
         server.ask::<Vec<String>>(&["PUBSUB", "CHANNELS"]).await.len() == 2
     })
@@ -232,11 +232,11 @@ async fn a_reconnect_makes_all_waiters_poll() {
     let server = RedisServer::start();
     let client = server.client().await;
     let _: i64 = server.ask(&["CLIENT", "KILL", "TYPE", "pubsub"]).await;
-    assert!(matches!(soon("an event", client.event()).await, Event::Recheck));
+    assert_matches!(soon("an event", client.event()).await, Event::Recheck);
     // If one connection is lost, the client replaces both.
     let _: i64 = server.ask(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]).await;
     let _ = client.ping().await;
-    assert!(matches!(soon("an event", client.event()).await, Event::Recheck));
+    assert_matches!(soon("an event", client.event()).await, Event::Recheck);
     client.ping().await.unwrap();
     let channels: Vec<String> = server.ask(&["PUBSUB", "CHANNELS"]).await;
     assert_eq!(channels.len(), 1);
@@ -306,7 +306,7 @@ async fn dead_waiters_are_skipped() {
     let held = here.key("job").ttl(LONG).acquire().await.unwrap();
     let dead = server.client().await;
     for _ in 0..50 {
-        assert!(matches!(dead.try_acquire(&request("job")).await, Ok(AcquireReply::Busy(_))));
+        assert_matches!(dead.try_acquire(&request("job")).await, Ok(AcquireReply::Busy(_)));
     }
     let waiter = waiting(&there, "job", &here, 50).await;
     drop(dead);
@@ -326,7 +326,7 @@ async fn a_hung_waiter_delays_the_next_by_a_provisional_grant() {
     let held = here.key("job").ttl(LONG).acquire().await.unwrap();
     let hung = server.client().await;
     for _ in 0..3 {
-        assert!(matches!(hung.try_acquire(&request("job")).await, Ok(AcquireReply::Busy(_))));
+        assert_matches!(hung.try_acquire(&request("job")).await, Ok(AcquireReply::Busy(_)));
     }
     let waiter = waiting(&there, "job", &here, 3).await;
     let token = held.fencing_token();
@@ -342,15 +342,15 @@ async fn an_unconfirmed_provisional_grant_is_no_lease() {
     let server = RedisServer::start();
     let (here, slow) = (server.client().await, server.client().await);
     let (held, late, next) = (request("job"), request("job"), request("job"));
-    assert!(matches!(here.try_acquire(&held).await, Ok(AcquireReply::Granted(_))));
-    assert!(matches!(slow.try_acquire(&late).await, Ok(AcquireReply::Busy(_))));
-    assert!(matches!(here.release(&Claim::of(&held)).await, Ok(ReleaseReply::Released)));
+    assert_matches!(here.try_acquire(&held).await, Ok(AcquireReply::Granted(_)));
+    assert_matches!(slow.try_acquire(&late).await, Ok(AcquireReply::Busy(_)));
+    assert_matches!(here.release(&Claim::of(&held)).await, Ok(ReleaseReply::Released));
     let granted = async || matches!(here.try_acquire(&next).await, Ok(AcquireReply::Granted(_)));
     eventually("the provisional grant expires, and the next waiter gets the lock", granted).await;
     let reply = soon("the late waiter is notified", slow.wait(&late)).await.unwrap();
-    assert!(matches!(&reply, tasklock::backend::WaitReply::Granted(grant) if grant.provisional), "{reply:?}");
-    assert!(matches!(slow.renew(&[Claim::of(&late)]).await[..], [Ok(RenewReply::NotHeld)]));
-    assert!(matches!(here.renew(&[Claim::of(&next)]).await[..], [Ok(RenewReply::Held { .. })]));
+    assert_matches!(&reply, tasklock::backend::WaitReply::Granted(grant) if grant.provisional);
+    assert_matches!(slow.renew(&[Claim::of(&late)]).await[..], [Ok(RenewReply::NotHeld)]);
+    assert_matches!(here.renew(&[Claim::of(&next)]).await[..], [Ok(RenewReply::Held { .. })]);
 }
 
 /// A lock without expiry is granted for a short time, and its confirmation makes it permanent. So the lock becomes
@@ -384,14 +384,14 @@ async fn a_grant_to_a_waiter_that_gave_up_is_released() {
     let server = RedisServer::start();
     let (here, there) = (server.client().await, server.client().await);
     let (held, stray, next) = (request("job"), request("job"), request("job"));
-    assert!(matches!(here.try_acquire(&held).await, Ok(AcquireReply::Granted(_))));
+    assert_matches!(here.try_acquire(&held).await, Ok(AcquireReply::Granted(_)));
     // The request of a waiter that has given up arrives late.
-    assert!(matches!(there.try_acquire(&stray).await, Ok(AcquireReply::Busy(_))));
-    assert!(matches!(there.renew(&[Claim::of(&stray)]).await[..], [Ok(RenewReply::NotHeld)]));
-    assert!(matches!(there.try_acquire(&next).await, Ok(AcquireReply::Busy(_))));
-    assert!(matches!(here.release(&Claim::of(&held)).await, Ok(ReleaseReply::Released)));
+    assert_matches!(there.try_acquire(&stray).await, Ok(AcquireReply::Busy(_)));
+    assert_matches!(there.renew(&[Claim::of(&stray)]).await[..], [Ok(RenewReply::NotHeld)]);
+    assert_matches!(there.try_acquire(&next).await, Ok(AcquireReply::Busy(_)));
+    assert_matches!(here.release(&Claim::of(&held)).await, Ok(ReleaseReply::Released));
     let reply = soon("the next waiter gets the lock", there.wait(&next)).await.unwrap();
-    assert!(matches!(reply, tasklock::backend::WaitReply::Granted(_)), "{reply:?}");
+    assert_matches!(reply, tasklock::backend::WaitReply::Granted(_));
 }
 
 /// The server is killed and restarted three times. The lock has one holder at a time, and tokens rise.

@@ -1,6 +1,7 @@
 //! Hand-off of a lock between the tasks of a process, with a real server that counts the calls.
 
 use std::{
+    assert_matches,
     pin::pin,
     sync::{
         Arc,
@@ -177,7 +178,7 @@ async fn a_renewal_reserves_tokens() {
     let mut last = grant.token.unwrap();
     for (waiting, count) in [(0, 1), (0, 8192), (1, 7)] {
         if waiting == 1 {
-            assert!(matches!(store.try_acquire(&waits).await, Ok(AcquireReply::Busy(_))));
+            assert_matches!(store.try_acquire(&waits).await, Ok(AcquireReply::Busy(_)));
         }
         claim.reserve = std::num::NonZeroU32::new(count);
         let renewed = store.renew(std::slice::from_ref(&claim)).await;
@@ -190,12 +191,12 @@ async fn a_renewal_reserves_tokens() {
     }
     claim.reserve = None;
     let renewed = store.renew(std::slice::from_ref(&claim)).await;
-    assert!(matches!(renewed[..], [Ok(RenewReply::Held { reserved: None, .. })]), "{renewed:?}");
-    assert!(matches!(store.release(&Claim::of(&waits)).await, Ok(ReleaseReply::NotHeld)));
-    assert!(matches!(store.release(&claim).await, Ok(ReleaseReply::Released)));
+    assert_matches!(renewed[..], [Ok(RenewReply::Held { reserved: None, .. })]);
+    assert_matches!(store.release(&Claim::of(&waits)).await, Ok(ReleaseReply::NotHeld));
+    assert_matches!(store.release(&claim).await, Ok(ReleaseReply::Released));
     claim.reserve = std::num::NonZeroU32::new(1);
-    assert!(matches!(store.renew(&[claim]).await[..], [Ok(RenewReply::NotHeld)]));
+    assert_matches!(store.renew(&[claim]).await[..], [Ok(RenewReply::NotHeld)]);
     let Ok(AcquireReply::Granted(grant)) = store.try_acquire(&later).await else { panic!("the lock must be free") };
     assert!(grant.token.unwrap() > last);
-    assert!(matches!(store.release(&Claim::of(&later)).await, Ok(ReleaseReply::Released)));
+    assert_matches!(store.release(&Claim::of(&later)).await, Ok(ReleaseReply::Released));
 }

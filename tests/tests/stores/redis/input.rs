@@ -1,6 +1,6 @@
 //! Addresses, passwords and certificates, and the errors for wrong ones.
 
-use std::{num::NonZeroU32, process::Command, time::Duration};
+use std::{assert_matches, num::NonZeroU32, process::Command, time::Duration};
 
 use tasklock::{
     LockError, Locker, RedisConfig, RedisLock, Ttl, Wait,
@@ -93,12 +93,12 @@ async fn invalid_addresses_are_refused() {
         ("redis://user:12/hunter2@localhost", "`%2F`"),
     ] {
         let error = refused(url, says).await;
-        assert!(matches!(error, LockError::InvalidUrl(_) | LockError::InvalidOption(_)), "{url}: {error:?}");
+        assert_matches!(error, LockError::InvalidUrl(_) | LockError::InvalidOption(_), "{url}: {error:?}");
         assert!(!error.is_retryable() && !error.is_contended());
     }
     for url in ["redis://h?timeout=1s&timeout=2s", "redis://h?tll=5s", "ftp://h", ":hunter2"] {
         let error = RedisConfig::from_url(url).unwrap_err();
-        assert!(matches!(error, LockError::InvalidUrl(_)), "{url}: {error:?}");
+        assert_matches!(error, LockError::InvalidUrl(_), "{url}: {error:?}");
         assert!(!error.to_string().contains("hunter2"));
     }
 }
@@ -116,7 +116,7 @@ async fn passwords() {
         [with(":hunter2hunter2"), with("nobody:hunter2"), server.url(), format!("{}?pass=x", server.socket_url())]
     {
         let error = refused(&url, "redis").await;
-        assert!(matches!(error, LockError::Backend(_)), "{error:?}");
+        assert_matches!(error, LockError::Backend(_));
         assert!(!error.is_retryable(), "the error must be permanent: {error}");
     }
     let config = RedisConfig::from_url(&with(":hunter2")).unwrap();
@@ -186,7 +186,7 @@ async fn certificates() {
     let tls_port = server.tls_url().replace("rediss", "redis").split('?').next().unwrap().to_owned();
     let plain_port = server.plain_url().replace("redis://127.0.0.1", "rediss://localhost");
     for url in [tls_port, plain_port] {
-        assert!(matches!(refused(&url, "TLS").await, LockError::Backend(_)));
+        assert_matches!(refused(&url, "TLS").await, LockError::Backend(_));
     }
 }
 
@@ -272,7 +272,7 @@ async fn a_full_server_accepts_renewals_and_releases() {
                 request
             };
             let (held, unknown) = (request(Ttl::For(LONG)), request(Ttl::For(LONG)));
-            assert!(matches!(store.try_acquire(&held).await, Ok(AcquireReply::Granted(_))));
+            assert_matches!(store.try_acquire(&held).await, Ok(AcquireReply::Granted(_)));
             limit("1").await;
             // Renewals with another ttl, as when a provisional grant is confirmed.
             let mut longer = Claim::of(&held);
@@ -280,14 +280,14 @@ async fn a_full_server_accepts_renewals_and_releases() {
             for ttl in [Ttl::Never, Ttl::Never, Ttl::For(LONG * 2)] {
                 longer.ttl = ttl;
                 let renewed = store.renew(std::slice::from_ref(&longer)).await;
-                assert!(matches!(renewed[..], [Ok(RenewReply::Held { .. })]), "{mode:?}, {ttl:?}: {renewed:?}");
+                assert_matches!(renewed[..], [Ok(RenewReply::Held { .. })], "{mode:?}, {ttl:?}: {renewed:?}");
             }
             let released = store.release(&longer).await;
-            assert!(matches!(released, Ok(ReleaseReply::Released)), "{mode:?}, {in_doubt}: {released:?}");
+            assert_matches!(released, Ok(ReleaseReply::Released), "{mode:?}, {in_doubt}: {released:?}");
             let mut nothing = Claim::of(&unknown);
             nothing.in_doubt = in_doubt;
             let withdrawn = store.release(&nothing).await;
-            assert!(matches!(withdrawn, Ok(ReleaseReply::NotHeld)), "{mode:?}, {in_doubt}: {withdrawn:?}");
+            assert_matches!(withdrawn, Ok(ReleaseReply::NotHeld), "{mode:?}, {in_doubt}: {withdrawn:?}");
             limit("0").await;
         }
     }
@@ -404,7 +404,7 @@ fn the_environment_names_a_server() {
         let held = lock.key("job").wait(Wait::Forever).acquire().await.unwrap();
         assert!(held.remaining() > Duration::from_secs(50) && held.remaining() <= Duration::from_secs(60));
         let error = lock.acquire("job").await.unwrap_err();
-        assert!(matches!(error, LockError::Timeout { .. }), "{error}");
+        assert_matches!(error, LockError::Timeout { .. });
         assert!(seen.count("Acquired {") > 0, "IS_DEBUG changes nothing: {:?}", seen.lines());
     };
     let runtime = || Builder::new_current_thread().enable_all().build().unwrap();

@@ -3,6 +3,7 @@
 mod quarantine;
 
 use std::{
+    assert_matches,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -104,7 +105,7 @@ fn a_runtime_can_end_with_many_calls_in_progress() {
     }
     drop(runtime);
     let another = Builder::new_current_thread().enable_all().build().unwrap();
-    assert!(matches!(another.block_on(lock.inspect("call:0")), Err(LockError::ShutDown)));
+    assert_matches!(another.block_on(lock.inspect("call:0")), Err(LockError::ShutDown));
     server.resume();
 }
 

@@ -1,6 +1,8 @@
 //! The lock script with shared locks and permits. Each test covers an order of events in which a simpler script would
 //! fail.
 
+use std::assert_matches;
+
 use tasklock::redis::{self, Value};
 use tasklock_tests::{
     script::{Lock, Peer, SCRIPT, Said, TTL, said},
@@ -112,7 +114,7 @@ async fn each_reader_has_its_own_lease() {
     expire_one(&lock, &one).await;
     assert_eq!(lock.step("renew", &one.member, TTL).await, Said::No, "an expired lease was renewed");
     assert_eq!(lock.leave(&one).await, Said::No);
-    assert!(matches!(lock.try_to(&writer).await, Said::Busy { .. }));
+    assert_matches!(lock.try_to(&writer).await, Said::Busy { .. });
     // The keys of the lock may outlast the remaining holders. Each lease still expires by itself.
     let three = Peer::gone();
     token(read(&mut lock, &three).await);
@@ -139,7 +141,7 @@ async fn readers_at_the_head_are_notified_together() {
         assert_eq!(rank(read(&mut lock, reader).await), place);
     }
     assert_eq!(lock.busy(&writer).await, 2);
-    assert!(matches!(lock.step("poll", &writer.member, TTL).await, Said::Busy { .. }));
+    assert_matches!(lock.step("poll", &writer.member, TTL).await, Said::Busy { .. });
     assert_eq!(rank(read(&mut lock, &late).await), 3);
     lock.leave(&holder).await;
     let first = readers[0].next_grant().await;

@@ -1,6 +1,6 @@
 //! A new master lacks the last releases of a busy client. The client frees those locks, and no others.
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{assert_matches, collections::HashSet, sync::Arc, time::Duration};
 
 use tasklock::{
     Locker, RedisConfig, RedisLock, Ticket, Ttl,
@@ -71,7 +71,7 @@ async fn use_locks(store: RedisLock, keys: impl Iterator<Item = String>) -> Arc<
         tasks.spawn(async move {
             for key in keys {
                 let request = request(&key, Intent::Try);
-                assert!(matches!(store.try_acquire(&request).await, Ok(AcquireReply::Granted(_))));
+                assert_matches!(store.try_acquire(&request).await, Ok(AcquireReply::Granted(_)));
                 store.release(&Claim::of(&request)).await.unwrap();
             }
         });
@@ -85,7 +85,7 @@ async fn an_early_release_is_repeated(pair: &Pair, keys: impl Iterator<Item = St
     let store = RedisConfig::from_url(&pair.url()).unwrap().connect().await.unwrap();
     let (early, kept) = (request("early", Intent::Try), request("kept", Intent::Try));
     for request in [&early, &kept] {
-        assert!(matches!(store.try_acquire(request).await, Ok(AcquireReply::Granted(_))));
+        assert_matches!(store.try_acquire(request).await, Ok(AcquireReply::Granted(_)));
     }
     pair.promote().await;
     store.release(&Claim::of(&early)).await.unwrap();

@@ -1,6 +1,7 @@
 //! `main` returns without a shutdown, and its runtime ends.
 
 use std::{
+    assert_matches,
     future::{pending, ready},
     sync::mpsc,
     thread,
@@ -86,5 +87,5 @@ fn the_thread_of_a_single_worker_ends_with_its_runtime() {
     let (guard, lock) = with_workers(1).block_on(connect);
     assert!(!guard.is_held());
     let later = with_workers(1).block_on(lock.acquire("other"));
-    assert!(matches!(later, Err(LockError::ShutDown)), "{later:?}");
+    assert_matches!(later, Err(LockError::ShutDown));
 }

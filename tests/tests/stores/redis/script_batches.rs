@@ -1,5 +1,7 @@
 //! Several steps in one call of the script for locks, and the text of all scripts.
 
+use std::assert_matches;
+
 use tasklock::redis::{self, Value};
 use tasklock_tests::{
     script::{
@@ -64,11 +66,11 @@ async fn waiters_and_withdrawals_of_the_same_call_count() {
     let (holder, mut waiter, late) = (Peer::gone(), lock.listener().await, Peer::gone());
     let steps = [("job", "try", &holder), ("job", "wait", &waiter), ("job", "leave", &holder), ("job", "try", &late)];
     let answers = call(&mut lock, &steps).await;
-    assert!(matches!(answers[1..], [Said::Busy { .. }, Said::Yes, Said::Busy { .. }]), "{answers:?}");
+    assert_matches!(answers[1..], [Said::Busy { .. }, Said::Yes, Said::Busy { .. }], "{answers:?}");
     assert!(waiter.next_grant().await > token(&answers[0]));
 
     let answers = call(&mut lock, &[("a", "withdraw", &late), ("a", "try", &late), ("b", "try", &late)]).await;
-    assert!(matches!(answers[..], [Said::No, Said::Withdrawn, Said::Granted(_)]), "{answers:?}");
+    assert_matches!(answers[..], [Said::No, Said::Withdrawn, Said::Granted(_)]);
 }
 
 #[tokio::test]

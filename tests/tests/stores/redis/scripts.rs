@@ -1,6 +1,9 @@
 //! The lock script on a real server. Each test covers an order of events in which a simpler script would fail.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::{
+    assert_matches,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use tasklock::redis::{self, Value};
 use tasklock_tests::{
@@ -57,7 +60,7 @@ async fn only_a_waiter_that_has_polled_is_notified_to_poll() {
     let entered: f64 = lock.lease(&waiters[2].member).await.unwrap();
     let later = (entered + 600_000.0).to_string();
     let _: Value = lock.server.ask(&["ZADD", &lock.key("leases"), &later, &waiters[2].member]).await;
-    assert!(matches!(lock.step("poll", &waiters[1].member, TTL).await, Said::Busy { rank: 1, .. }));
+    assert_matches!(lock.step("poll", &waiters[1].member, TTL).await, Said::Busy { rank: 1, .. });
     lock.leave(&holder).await;
     waiters[0].next_grant().await;
     assert_eq!(waiters[1].next_message().await, format!("next {} 1000", waiters[1].member));
@@ -66,7 +69,7 @@ async fn only_a_waiter_that_has_polled_is_notified_to_poll() {
     waiters[2].expect_no_message(&lock).await;
     // The first request of this waiter was lost. So it enters the queue with a poll, and does not poll again after 1 s.
     let late = lock.listener().await;
-    assert!(matches!(lock.step("poll", &late.member, TTL).await, Said::Busy { rank: 1, .. }));
+    assert_matches!(lock.step("poll", &late.member, TTL).await, Said::Busy { rank: 1, .. });
     let [polled, waits] = [&late, &waiters[2]].map(|peer| peer.member.clone());
     let polled = lock.lease(&polled).await.unwrap();
     assert!(polled < lock.lease(&waits).await.unwrap());
@@ -233,7 +236,7 @@ async fn fifty_dead_waiters_do_not_block_a_new_caller() {
     }
     lock.leave(&holder).await;
     assert_eq!(lock.owner().await, None, "the lock was granted to a dead waiter");
-    assert!(matches!(lock.try_to(&newcomer).await, Said::Granted(_)), "dead waiters blocked a new caller");
+    assert_matches!(lock.try_to(&newcomer).await, Said::Granted(_), "dead waiters blocked a new caller");
     assert_eq!(lock.busy(&last).await, 0, "waiters that are set aside must not count");
     lock.leave(&newcomer).await;
     last.next_grant().await;
@@ -406,11 +409,11 @@ async fn without_the_right_to_publish_writers_keep_their_positions() {
     let mut lock = Lock::new().await;
     mute(&mut lock).await;
     let (reader, writer, late) = (Peer::gone(), lock.listener().await, Peer::gone());
-    assert!(matches!(lock.step("wait shared", &reader.member, TTL).await, Said::Granted(_)));
+    assert_matches!(lock.step("wait shared", &reader.member, TTL).await, Said::Granted(_));
     lock.busy(&writer).await;
     // The writer has been silent for 4 s. It polls every 10 s.
     let _: Value = lock.server.ask(&["ZINCRBY", &lock.key("leases"), "-4000", &writer.member]).await;
-    assert!(matches!(lock.step("wait shared", &late.member, TTL).await, Said::Busy { .. }));
+    assert_matches!(lock.step("wait shared", &late.member, TTL).await, Said::Busy { .. });
     assert_eq!(lock.waiting().await, [writer.member.as_str(), &late.member]);
 }
 
@@ -427,7 +430,7 @@ async fn waiters_set_aside_do_not_count_for_the_position() {
     assert_eq!(lock.busy(&waiter).await, 6);
     lock.leave(&holder).await;
     hung.next_grant().await;
-    assert!(matches!(lock.step("poll", &waiter.member, TTL).await, Said::Busy { rank: 0, .. }));
+    assert_matches!(lock.step("poll", &waiter.member, TTL).await, Said::Busy { rank: 0, .. });
 }
 
 /// All locks with one prefix share one fence. It stays correct if the server's clock was ahead for a moment. A released
@@ -477,10 +480,10 @@ async fn the_next_waiter_to_poll_is_of_another_client() {
     lock.granted(&holder).await;
     lock.busy(&hung).await;
     let second = format!("{}.{:032x}", &hung.member[..32], 7);
-    assert!(matches!(lock.step("wait", &second, TTL).await, Said::Busy { rank: 1, .. }));
+    assert_matches!(lock.step("wait", &second, TTL).await, Said::Busy { rank: 1, .. });
     lock.busy(&behind).await;
-    assert!(matches!(lock.step("poll", &second, TTL).await, Said::Busy { rank: 1, .. }));
-    assert!(matches!(lock.step("poll", &behind.member, TTL).await, Said::Busy { rank: 2, .. }));
+    assert_matches!(lock.step("poll", &second, TTL).await, Said::Busy { rank: 1, .. });
+    assert_matches!(lock.step("poll", &behind.member, TTL).await, Said::Busy { rank: 2, .. });
     lock.leave(&holder).await;
     hung.next_grant().await;
     assert_eq!(behind.next_message().await, format!("next {} 1000", behind.member));

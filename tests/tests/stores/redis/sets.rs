@@ -1,5 +1,7 @@
 //! The lock script with several locks in one call: it acquires all of them, or none.
 
+use std::assert_matches;
+
 use tasklock::redis::{self, Value};
 use tasklock_tests::script::{Lock, Peer, SCRIPT, Said, TTL, said};
 
@@ -56,12 +58,12 @@ async fn several_locks_are_acquired_together_or_not_at_all() {
         assert_eq!(one(&mut lock, "leave", NAMES[2], &mine[2]).await, Said::Yes);
         let said = all(&mut lock, "all", &others).await;
         assert_eq!((&said[0], &said[2]), (&Said::No, &Said::No), "{what}");
-        assert!(matches!(said[1], Said::Busy { .. }), "{what}: {said:?}");
+        assert_matches!(said[1], Said::Busy { .. }, "{what}: {said:?}");
         token(one(&mut lock, "try", NAMES[0], &Peer::gone()).await);
         // The rest of a set stays held if its request is repeated, because the holder may have missed the first answer.
         let said = all(&mut lock, what, &mine).await;
-        assert!(matches!(said[..], [Said::Busy { .. }, Said::No, Said::No]), "{what}: {said:?}");
-        assert!(matches!(one(&mut lock, "try", NAMES[1], &Peer::gone()).await, Said::Busy { .. }), "{what}");
+        assert_matches!(said[..], [Said::Busy { .. }, Said::No, Said::No], "{what}: {said:?}");
+        assert_matches!(one(&mut lock, "try", NAMES[1], &Peer::gone()).await, Said::Busy { .. }, "{what}");
         token(one(&mut lock, "try", NAMES[2], &Peer::gone()).await);
         for name in NAMES {
             revoke(&mut lock, name).await;
@@ -84,7 +86,7 @@ async fn a_set_of_locks_overtakes_no_waiter() {
     token(one(&mut lock, "try", NAMES[1], &holder).await);
     rank(one(&mut lock, "wait", NAMES[1], &waiter).await);
     let _: Value = lock.server.ask(&["DEL", NAMES[1]]).await;
-    assert!(matches!(all(&mut lock, "all", &mine).await[..], [Said::No, Said::Busy { .. }, Said::No]));
+    assert_matches!(all(&mut lock, "all", &mine).await[..], [Said::No, Said::Busy { .. }, Said::No]);
     waiter.next_grant().await;
     assert_eq!(one(&mut lock, "leave", NAMES[1], &waiter).await, Said::Yes);
     // A dead waiter does not block the set.

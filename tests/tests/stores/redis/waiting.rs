@@ -1,6 +1,7 @@
 //! Waiters at a Redis server: their order, their polls, and the load that they cause.
 
 use std::{
+    assert_matches,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -25,20 +26,20 @@ async fn finished_waiters_and_released_locks_are_forgotten() {
     let server = RedisServer::start();
     let (here, there) = (server.client().await, server.client().await);
     let held = request("job", Intent::Try);
-    assert!(matches!(here.try_acquire(&held).await, Ok(AcquireReply::Granted(_))));
+    assert_matches!(here.try_acquire(&held).await, Ok(AcquireReply::Granted(_)));
     let waiters: Vec<Request> = (0..10).map(|_| request("job", Intent::Wait)).collect();
     for waiter in &waiters {
-        assert!(matches!(there.try_acquire(waiter).await, Ok(AcquireReply::Busy(_))));
+        assert_matches!(there.try_acquire(waiter).await, Ok(AcquireReply::Busy(_)));
     }
     assert!(format!("{there:?}").contains("waiters: 10"), "{there:?}");
     let (last, others) = waiters.split_last().unwrap();
     for waiter in others {
-        assert!(matches!(there.release(&Claim::of(waiter)).await, Ok(ReleaseReply::NotHeld)));
+        assert_matches!(there.release(&Claim::of(waiter)).await, Ok(ReleaseReply::NotHeld));
     }
     assert!(format!("{there:?}").contains("waiters: 1,"), "{there:?}");
     here.release(&Claim::of(&held)).await.unwrap();
-    assert!(matches!(there.wait(last).await, Ok(WaitReply::Granted(_))));
-    assert!(matches!(there.release(&Claim::of(last)).await, Ok(ReleaseReply::Released)));
+    assert_matches!(there.wait(last).await, Ok(WaitReply::Granted(_)));
+    assert_matches!(there.release(&Claim::of(last)).await, Ok(ReleaseReply::Released));
     assert!(format!("{there:?}").contains("waiters: 0"), "{there:?}");
     assert!(format!("{here:?}").contains("waiters: 0"), "{here:?}");
 }
@@ -156,7 +157,7 @@ async fn waiters_cause_no_load(waiting: usize) {
     let server = RedisServer::start();
     let (holder, waiter) = (server.client().await, Arc::new(server.client().await));
     let held = request("job", Intent::Try);
-    assert!(matches!(holder.try_acquire(&held).await, Ok(AcquireReply::Granted(_))));
+    assert_matches!(holder.try_acquire(&held).await, Ok(AcquireReply::Granted(_)));
     let mut requests = Vec::new();
     for rank in 0..waiting {
         let request = request("job", Intent::Wait);
@@ -186,8 +187,8 @@ async fn waiters_cause_no_load(waiting: usize) {
     // Only the calls for this other lock are counted.
     let other = request("other", Intent::Try);
     for _ in 0..20 {
-        assert!(matches!(holder.try_acquire(&other).await, Ok(AcquireReply::Granted(_))));
-        assert!(matches!(holder.release(&Claim::of(&other)).await, Ok(ReleaseReply::Released)));
+        assert_matches!(holder.try_acquire(&other).await, Ok(AcquireReply::Granted(_)));
+        assert_matches!(holder.release(&Claim::of(&other)).await, Ok(ReleaseReply::Released));
     }
     let calls = work(&server).await;
     assert_eq!((calls["evalsha"], calls.get("publish")), (40, None), "waiting caused calls");
@@ -196,7 +197,7 @@ async fn waiters_cause_no_load(waiting: usize) {
     for left in (0..waiting).rev().take(40) {
         server.reset_counts().await;
         let client = if last.is_none() { &holder } else { &*waiter };
-        assert!(matches!(client.release(&Claim::of(&owner)).await, Ok(ReleaseReply::Released)));
+        assert_matches!(client.release(&Claim::of(&owner)).await, Ok(ReleaseReply::Released));
         let (request, token) = waits.join_next().await.unwrap().unwrap();
         let calls = work(&server).await;
         // All waiters belong to one client, so only one of them is notified.
@@ -232,7 +233,7 @@ async fn waiters_poll_one_after_the_other() {
     let client = server.client().await;
     let mut held = request("job", Intent::Try);
     held.ttl = Ttl::For(Duration::from_secs(2));
-    assert!(matches!(client.try_acquire(&held).await, Ok(AcquireReply::Granted(_))));
+    assert_matches!(client.try_acquire(&held).await, Ok(AcquireReply::Granted(_)));
     let mut hints = Vec::new();
     for _ in 0..12 {
         let Ok(AcquireReply::Busy(busy)) = client.try_acquire(&request("job", Intent::Poll { attempt: 1 })).await

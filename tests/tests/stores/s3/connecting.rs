@@ -1,7 +1,7 @@
 //! The checks at `connect`, keys, TLS and proxies.
 
 use std::{
-    fs,
+    assert_matches, fs,
     sync::atomic::{AtomicBool, Ordering::SeqCst},
 };
 
@@ -82,7 +82,7 @@ async fn setters_override_the_address() {
     let server = Minio::shared().await;
     let config = S3Config::from_url(&url("nobody:wrong@locks", free_port())).unwrap();
     let config = config.keys(KEY, SECRET).endpoint(format!("http://127.0.0.1:{}/", server.port()));
-    assert!(matches!(config.clone().region("no region").connect().await, Err(LockError::InvalidOption(_))));
+    assert_matches!(config.clone().region("no region").connect().await, Err(LockError::InvalidOption(_)));
     config.connect().await.unwrap();
 }
 

@@ -1,6 +1,9 @@
 //! Users with few rights, and the advice about a bucket.
 
-use std::sync::{Arc, Mutex};
+use std::{
+    assert_matches,
+    sync::{Arc, Mutex},
+};
 
 use object_store::aws::AwsCredential;
 use tasklock::{record::RecordStore as _, s3::S3Lock};
@@ -159,7 +162,7 @@ async fn rules_that_leave_records_readable_are_no_fault() {
     };
     let gateway = server.gateway(serve).await;
     let found = findings(&server.connect(&server.url_at(gateway.port())).await).await;
-    assert!(matches!(&found[..], [one] if one.contains("`GLACIER`")), "{found:?}");
+    assert_matches!(&found[..], [one] if one.contains("`GLACIER`"));
 }
 
 #[tokio::test]

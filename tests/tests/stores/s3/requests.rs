@@ -1,6 +1,7 @@
 //! What the adapter sends, and what it makes of each reply.
 
 use std::{
+    assert_matches,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -111,7 +112,7 @@ async fn an_old_signature_is_replaced_and_a_wrong_clock_is_named() {
     for old in [refusal(403, "RequestTimeTooSkewed"), refusal(400, "RequestExpired")] {
         let record = new_record();
         planned.answer([old.clone()]);
-        assert!(matches!(planned.store.create(&record).await.unwrap().value, Write::Written(_)));
+        assert_matches!(planned.store.create(&record).await.unwrap().value, Write::Written(_));
         planned.answer([old.clone()]);
         assert!(planned.store.read(record.key()).await.unwrap().value.is_some());
         planned.answer(vec![old; 4]);
@@ -205,7 +206,7 @@ async fn no_write_uses_the_connection_of_a_conflict() {
     let store = server.connect(&server.url_at(network.port())).await.store().clone();
     store.create(&record).await.unwrap();
     for _ in 0..20 {
-        assert!(matches!(store.create(&record).await.unwrap().value, Write::Conflict(_)));
+        assert_matches!(store.create(&record).await.unwrap().value, Write::Conflict(_));
     }
 }
 

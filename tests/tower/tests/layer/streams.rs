@@ -1,6 +1,7 @@
 //! Streamed responses, under axum.
 
 use std::{
+    assert_matches,
     convert::{Infallible, identity},
     io,
     sync::{
@@ -261,7 +262,7 @@ async fn the_stream_runs_as_a_part_of_the_body() {
         let lock = lockers.server.clone();
         let stream = once(async move {
             tokio::task::yield_now().await;
-            assert!(matches!(lock.acquire(KEY).await, Err(LockError::WouldDeadlock { .. })));
+            assert_matches!(lock.acquire(KEY).await, Err(LockError::WouldDeadlock { .. }));
             tasklock::current().map(|lease| lease.key().to_string()).ok_or("no lease")
         });
         let body = body_of(layer, Response::new(Body::from_stream(stream))).await;
@@ -304,7 +305,7 @@ async fn max_hold_frees_the_lock_of_a_client_that_does_not_read() {
         drop(in_time(lockers.other.acquire(KEY)).await.unwrap());
 
         let error = in_time(body.collect()).await.unwrap_err();
-        assert!(matches!(error.downcast_ref(), Some(LockError::Lost { reason: LossReason::MaxHold, .. })), "{error}");
+        assert_matches!(error.downcast_ref(), Some(LockError::Lost { reason: LossReason::MaxHold, .. }), "{error}");
     }
 }
 

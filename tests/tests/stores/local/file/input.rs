@@ -1,6 +1,7 @@
 //! Unusable directories, files of other programs, damaged lock files, and unusual keys and owner names.
 
 use std::{
+    assert_matches,
     fs::{self, File},
     os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink},
     path::Path,
@@ -55,7 +56,7 @@ async fn no_variable_chooses_a_store_or_a_directory() {
         }
     }
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
-    assert!(matches!(FileLock::open(&LocalConfig::new()), Err(LocalError::NoDirectory { .. })));
+    assert_matches!(FileLock::open(&LocalConfig::new()), Err(LocalError::NoDirectory { .. }));
 }
 
 /// systemd-tmpfiles takes an exclusive `flock` before it cleans a directory.
@@ -87,7 +88,7 @@ fn directories_that_other_users_can_write_are_refused() {
     for mode in [0o777, 0o1777, 0o770, 0o702] {
         set_mode(folder.path(), mode);
         let error = open(folder.path()).unwrap_err();
-        assert!(matches!(&error, LocalError::Rights { mode: found, .. } if *found == mode & 0o777), "{error}");
+        assert_matches!(&error, LocalError::Rights { mode: found, .. } if *found == mode & 0o777);
         assert!(error.to_string().ends_with("name a subdirectory"), "{error}");
         assert_eq!(error.to_string().contains("`chmod 700`"), mode == 0o770, "{error}");
     }
@@ -101,7 +102,7 @@ fn directories_that_other_users_can_write_are_refused() {
         chown(&other, Some(NOBODY), None).unwrap();
     }
     let error = open(&other).unwrap_err();
-    assert!(matches!(&error, LocalError::Owner { .. }), "{error}");
+    assert_matches!(&error, LocalError::Owner { .. });
     assert!(error.to_string().contains(": to share its locks, run as that user"), "{error}");
     assert!(!error.is_retryable() && error.to_string().contains(&other.display().to_string()));
 }
@@ -114,7 +115,7 @@ async fn paths_that_are_no_directories_are_refused() {
     for path in [file.clone(), file.join("below")] {
         let error = open(&path).unwrap_err();
         assert!(!error.is_retryable(), "{error}");
-        assert!(matches!(error, LocalError::NotADirectory { .. } | LocalError::Io { .. }), "{error}");
+        assert_matches!(error, LocalError::NotADirectory { .. } | LocalError::Io { .. });
     }
     open(&folder.file("made/with/parents")).unwrap();
     assert_eq!(fs::metadata(folder.file("made/with")).unwrap().mode() & 0o777, 0o700);
@@ -134,7 +135,7 @@ fn sockets_need_a_runtime() {
     let folder = Folder::new();
     let config = LocalConfig::new().directory(folder.path());
     let error = futures_executor::block_on(SocketLock::open(&config)).unwrap_err();
-    assert!(matches!(error, LocalError::NoRuntime), "{error}");
+    assert_matches!(error, LocalError::NoRuntime);
 }
 
 /// Root may write everywhere, so root runs the worker as another user.

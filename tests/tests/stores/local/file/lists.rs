@@ -1,5 +1,7 @@
 //! What operators see of locks on files.
 
+use std::assert_matches;
+
 use tasklock::{LockError, Locker};
 use tasklock_tests::{
     local::{files, is_free},
@@ -44,7 +46,7 @@ async fn the_readers_that_run_are_shown() {
     second.release().await.unwrap();
     assert_eq!(holders(&three).await, ["one"]);
     let refused = three.key("doc").wait(tasklock::Wait::Try).acquire().await;
-    assert!(matches!(&refused, Err(LockError::Held { holder: Some(holder), .. }) if holder.owner.name() == "one"));
+    assert_matches!(&refused, Err(LockError::Held { holder: Some(holder), .. }) if holder.owner.name() == "one");
 
     // The first reader does not know yet that its lock is broken.
     assert!(three.break_lock("doc").await.unwrap());

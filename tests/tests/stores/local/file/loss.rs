@@ -1,6 +1,7 @@
 //! Lock files that are deleted or replaced, and locks that an operator breaks.
 
 use std::{
+    assert_matches,
     collections::HashSet,
     fs,
     sync::{
@@ -62,10 +63,11 @@ async fn a_release_reports_that_the_file_was_replaced() {
     let folder = Folder::new();
     let store = files(folder.path());
     let (first, next) = (request("job", Intent::Try), request("job", Intent::Try));
-    assert!(matches!(store.try_acquire(&first).await, Ok(AcquireReply::Granted(_))));
+    assert_matches!(store.try_acquire(&first).await, Ok(AcquireReply::Granted(_)));
     fs::rename(folder.path(), folder.path().with_extension("away")).unwrap();
-    assert!(
-        matches!(store.renew(&[Claim::of(&first)]).await[..], [Ok(RenewReply::NotHeld)]),
+    assert_matches!(
+        store.renew(&[Claim::of(&first)]).await[..],
+        [Ok(RenewReply::NotHeld)],
         "a lease in a replaced directory was renewed"
     );
     assert!(
@@ -73,12 +75,9 @@ async fn a_release_reports_that_the_file_was_replaced() {
         "a deleted directory must not be created again"
     );
     fs::rename(folder.path().with_extension("away"), folder.path()).unwrap();
-    assert!(
-        matches!(store.renew(&[Claim::of(&first)]).await[..], [Ok(RenewReply::Held { .. })]),
-        "the lock works again"
-    );
+    assert_matches!(store.renew(&[Claim::of(&first)]).await[..], [Ok(RenewReply::Held { .. })], "the lock works again");
     fs::remove_file(folder.file("job.lock")).unwrap();
-    assert!(matches!(store.try_acquire(&next).await, Ok(AcquireReply::Granted(_))));
+    assert_matches!(store.try_acquire(&next).await, Ok(AcquireReply::Granted(_)));
     assert_eq!(store.release(&Claim::of(&first)).await.unwrap(), ReleaseReply::NotHeld);
     assert_eq!(store.release(&Claim::of(&next)).await.unwrap(), ReleaseReply::Released);
 }
@@ -89,10 +88,10 @@ async fn a_lost_lease_is_not_granted_again() {
     let folder = Folder::new();
     let (here, there) = (files(folder.path()), files(folder.path()));
     let (first, next) = (request("job", Intent::Try), request("job", Intent::Try));
-    assert!(matches!(here.try_acquire(&first).await, Ok(AcquireReply::Granted(_))));
+    assert_matches!(here.try_acquire(&first).await, Ok(AcquireReply::Granted(_)));
     fs::remove_file(folder.file("job.lock")).unwrap();
-    assert!(matches!(there.try_acquire(&next).await, Ok(AcquireReply::Granted(_))));
-    assert!(matches!(here.try_acquire(&first).await, Ok(AcquireReply::Busy(_))), "two holders");
+    assert_matches!(there.try_acquire(&next).await, Ok(AcquireReply::Granted(_)));
+    assert_matches!(here.try_acquire(&first).await, Ok(AcquireReply::Busy(_)), "two holders");
 }
 
 /// No store expires these locks, so the holder's process must release them after the maximum hold.
@@ -290,10 +289,10 @@ fn breaking_a_lock_changes_no_file_of_another_program() {
 fn breaking_an_old_lease_does_not_affect_the_holder() {
     let folder = Folder::new();
     let (store, mine) = (files(folder.path()), request("job", Intent::Try));
-    assert!(matches!(store.try_acquire_now(&mine), Some(Ok(AcquireReply::Granted(_)))));
+    assert_matches!(store.try_acquire_now(&mine), Some(Ok(AcquireReply::Granted(_))));
     assert!(!revoke(&store, Some(LeaseId::fresh())));
-    assert!(matches!(futures_executor::block_on(store.renew(&[Claim::of(&mine)]))[..], [Ok(RenewReply::Held { .. })]));
+    assert_matches!(futures_executor::block_on(store.renew(&[Claim::of(&mine)]))[..], [Ok(RenewReply::Held { .. })]);
     assert!(revoke(&store, Some(mine.lease_id)), "the lease of the holder can be broken");
     assert!(!revoke(&store, Some(mine.lease_id)), "the lock has no holder");
-    assert!(matches!(futures_executor::block_on(store.renew(&[Claim::of(&mine)]))[..], [Ok(RenewReply::NotHeld)]));
+    assert_matches!(futures_executor::block_on(store.renew(&[Claim::of(&mine)]))[..], [Ok(RenewReply::NotHeld)]);
 }

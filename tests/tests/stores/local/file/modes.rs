@@ -1,6 +1,7 @@
 //! Shared locks, and several locks acquired together.
 
 use std::{
+    assert_matches,
     collections::HashSet,
     sync::{
         Barrier,
@@ -115,7 +116,7 @@ async fn several_keys_are_acquired_all_or_none() {
     token(there.try_acquire(&own).await).expect("a free key");
     let mut with_own = three();
     with_own[1] = own.clone();
-    assert!(matches!(all(&there, &with_own).await, AcquireAllReply::Busy(_)));
+    assert_matches!(all(&there, &with_own).await, AcquireAllReply::Busy(_));
     release(&there, &own).await;
     release(&here, &ours[2]).await;
     let AcquireAllReply::Granted(_) = all(&there, &theirs).await else { panic!("all are free") };
@@ -133,7 +134,7 @@ async fn a_call_for_several_keys_has_a_limit_and_leaves_nothing_after_an_error()
     let too_many: Vec<_> = (0..=most).map(|n| request(&format!("k{n}"), Intent::Try)).collect();
     let error = store.extensions().acquire_all.unwrap().try_acquire_all(&too_many).await.unwrap_err();
     assert!(error.to_string().contains(&most.to_string()), "{error}");
-    assert!(matches!(all(&store, &too_many[1..]).await, AcquireAllReply::Granted(grants) if grants.len() == most));
+    assert_matches!(all(&store, &too_many[1..]).await, AcquireAllReply::Granted(grants) if grants.len() == most);
     for request in &too_many[1..] {
         release(&store, request).await;
     }
@@ -195,7 +196,7 @@ fn no_reader_joins_a_writer_in_a_file_that_had_readers() {
                     thread::yield_now();
                     writes.store(false, Ordering::SeqCst);
                     writer.mode = Mode::Shared;
-                    assert!(matches!(here.renew(&[Claim::of(&writer)]).await[..], [Ok(RenewReply::Held { .. })]));
+                    assert_matches!(here.renew(&[Claim::of(&writer)]).await[..], [Ok(RenewReply::Held { .. })]);
                     release(&here, &writer).await;
                 }
             });

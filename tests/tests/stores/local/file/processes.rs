@@ -1,6 +1,7 @@
 //! File locks of processes that are killed, fork, or start other programs.
 
 use std::{
+    assert_matches,
     collections::HashSet,
     fs,
     time::{Duration, Instant},
@@ -112,7 +113,7 @@ async fn a_forked_child_does_not_release() {
             parent.take("job").await;
             let child = Stray(u32::try_from(parent.number(&format!("fork job {what}"), "forked").await).unwrap());
             let error = lock.key("job").wait(Duration::ZERO).acquire().await.unwrap_err();
-            assert!(matches!(&error, LockError::Held { .. }), "a child released the lock of its parent: {error}");
+            assert_matches!(&error, LockError::Held { .. }, "a child released the lock of its parent: {error}");
             assert_eq!(error.holder().unwrap().owner.pid(), parent.pid());
             assert_eq!(parent.ask("drop job").await, "Released");
             let guard = lock

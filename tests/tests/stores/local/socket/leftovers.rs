@@ -1,6 +1,7 @@
 //! The files that the file and socket backends leave in their directory.
 
 use std::{
+    assert_matches,
     collections::HashSet,
     fs::{self, File},
     path::Path,
@@ -59,7 +60,7 @@ async fn files_leave_one_file() {
 async fn a_backend_without_a_locker_leaves_no_other_files() {
     let folder = Folder::new();
     let (backend, request) = (files(folder.path()), request("job", Intent::Try));
-    assert!(matches!(backend.try_acquire(&request).await, Ok(AcquireReply::Granted(_))));
+    assert_matches!(backend.try_acquire(&request).await, Ok(AcquireReply::Granted(_)));
     assert_eq!(backend.release(&Claim::of(&request)).await.unwrap(), ReleaseReply::Released);
     drop(backend);
     assert_eq!(names_in(folder.path()), ["tokens"]);

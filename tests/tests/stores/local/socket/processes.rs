@@ -1,7 +1,7 @@
 //! Waiters in other processes are notified at once, even if the holder hangs or dies.
 
 use std::{
-    fs,
+    assert_matches, fs,
     pin::pin,
     time::{Duration, Instant},
 };
@@ -32,9 +32,9 @@ async fn waits(store: &SocketLock, count: usize) -> JoinSet<()> {
     let mut waits = JoinSet::new();
     for _ in 0..count {
         let (store, request) = (store.clone(), request(KEY, Intent::Wait));
-        assert!(matches!(store.try_acquire(&request).await, Ok(AcquireReply::Busy(_))));
+        assert_matches!(store.try_acquire(&request).await, Ok(AcquireReply::Busy(_)));
         waits.spawn(async move {
-            assert!(matches!(store.wait(&request).await, Ok(WaitReply::Retry)));
+            assert_matches!(store.wait(&request).await, Ok(WaitReply::Retry));
         });
     }
     waits
@@ -85,8 +85,9 @@ async fn the_death_of_a_holder_notifies_hundreds_of_waiters() {
     holder.kill().await;
     all(waits).await;
     let request = request(KEY, Intent::Try);
-    assert!(
-        matches!(store.try_acquire(&request).await, Ok(AcquireReply::Granted(_))),
+    assert_matches!(
+        store.try_acquire(&request).await,
+        Ok(AcquireReply::Granted(_)),
         "the waiter was notified, but the lock is not free"
     );
 }
@@ -123,15 +124,15 @@ async fn a_waiter_is_notified_only_of_the_lease_it_waits_for() {
     let folder = Folder::new();
     let (here, there) = (sockets(folder.path()).await, sockets(folder.path()).await);
     let (first, second, waiter) = (request("a", Intent::Try), request("b", Intent::Try), request("a", Intent::Wait));
-    assert!(matches!(here.try_acquire(&first).await, Ok(AcquireReply::Granted(_))));
-    assert!(matches!(here.try_acquire(&second).await, Ok(AcquireReply::Granted(_))));
-    assert!(matches!(there.try_acquire(&waiter).await, Ok(AcquireReply::Busy(_))));
+    assert_matches!(here.try_acquire(&first).await, Ok(AcquireReply::Granted(_)));
+    assert_matches!(here.try_acquire(&second).await, Ok(AcquireReply::Granted(_)));
+    assert_matches!(there.try_acquire(&waiter).await, Ok(AcquireReply::Busy(_)));
     let mut wait = pin!(there.wait(&waiter));
     assert!(poll_times(wait.as_mut(), 5).await.is_none());
     assert_eq!(here.release(&Claim::of(&second)).await.unwrap(), ReleaseReply::Released);
     assert!(poll_times(wait.as_mut(), 5).await.is_none(), "the waiter was notified of the release of another lock");
     assert_eq!(here.release(&Claim::of(&first)).await.unwrap(), ReleaseReply::Released);
-    assert!(matches!(timeout(PATIENCE, wait).await, Ok(Ok(WaitReply::Retry))));
+    assert_matches!(timeout(PATIENCE, wait).await, Ok(Ok(WaitReply::Retry)));
 }
 
 /// Between the attempt and the wait, a holder that notifies nobody acquires the lock. The wait still ends soon.
@@ -140,11 +141,11 @@ async fn a_wait_for_a_holder_without_notifications_ends() {
     let folder = Folder::new();
     let (here, there, silent) = (sockets(folder.path()).await, sockets(folder.path()).await, files(folder.path()));
     let (first, second, waiter) = (request("a", Intent::Try), request("a", Intent::Try), request("a", Intent::Wait));
-    assert!(matches!(here.try_acquire(&first).await, Ok(AcquireReply::Granted(_))));
-    assert!(matches!(there.try_acquire(&waiter).await, Ok(AcquireReply::Busy(_))));
+    assert_matches!(here.try_acquire(&first).await, Ok(AcquireReply::Granted(_)));
+    assert_matches!(there.try_acquire(&waiter).await, Ok(AcquireReply::Busy(_)));
     assert_eq!(here.release(&Claim::of(&first)).await.unwrap(), ReleaseReply::Released);
-    assert!(matches!(silent.try_acquire(&second).await, Ok(AcquireReply::Granted(_))));
-    assert!(matches!(timeout(PATIENCE, there.wait(&waiter)).await, Ok(Ok(WaitReply::Retry))));
+    assert_matches!(silent.try_acquire(&second).await, Ok(AcquireReply::Granted(_)));
+    assert_matches!(timeout(PATIENCE, there.wait(&waiter)).await, Ok(Ok(WaitReply::Retry)));
 }
 
 /// The record shows a lease that has ended, and another program has locked the file without a record.
@@ -153,14 +154,14 @@ async fn a_wait_for_an_ended_lease_ends() {
     let folder = Folder::new();
     let (here, there) = (sockets(folder.path()).await, sockets(folder.path()).await);
     let (ended, waiter) = (request("a", Intent::Try), request("a", Intent::Wait));
-    assert!(matches!(here.try_acquire(&ended).await, Ok(AcquireReply::Granted(_))));
+    assert_matches!(here.try_acquire(&ended).await, Ok(AcquireReply::Granted(_)));
     let record = fs::read(folder.file("a.lock")).unwrap();
     assert_eq!(here.release(&Claim::of(&ended)).await.unwrap(), ReleaseReply::Released);
     fs::write(folder.file("a.lock"), record).unwrap();
     let other_program = fs::File::open(folder.file("a.lock")).unwrap();
     rustix::fs::flock(&other_program, rustix::fs::FlockOperation::LockExclusive).unwrap();
-    assert!(matches!(there.try_acquire(&waiter).await, Ok(AcquireReply::Busy(_))));
-    assert!(matches!(timeout(PATIENCE, there.wait(&waiter)).await, Ok(Ok(WaitReply::Retry))));
+    assert_matches!(there.try_acquire(&waiter).await, Ok(AcquireReply::Busy(_)));
+    assert_matches!(timeout(PATIENCE, there.wait(&waiter)).await, Ok(Ok(WaitReply::Retry)));
 }
 
 /// Without the holder's socket, the waiter polls the lock itself.
@@ -195,11 +196,11 @@ async fn sockets_of_killed_processes_are_removed() {
     hung.resume();
     hung.take("other").await;
     let waiter = request("tasklock:other", Intent::Wait);
-    assert!(matches!(store.try_acquire(&waiter).await, Ok(AcquireReply::Busy(_))));
+    assert_matches!(store.try_acquire(&waiter).await, Ok(AcquireReply::Busy(_)));
     let mut wait = pin!(store.wait(&waiter));
     assert!(poll_times(wait.as_mut(), 5).await.is_none());
     assert_eq!(hung.ask("drop other").await, "Released");
-    assert!(matches!(timeout(PATIENCE, wait).await, Ok(Ok(WaitReply::Retry))));
+    assert_matches!(timeout(PATIENCE, wait).await, Ok(Ok(WaitReply::Retry)));
 }
 
 async fn sockets_holder(folder: &Folder) -> Worker {

@@ -1,6 +1,7 @@
 //! Handles of scanners and of paused processes. Time is paused, so retries take no time.
 
 use std::{
+    assert_matches,
     fs::{self, File},
     os::windows::fs::OpenOptionsExt as _,
     path::Path,
@@ -52,7 +53,7 @@ async fn a_scanner_is_no_holder() {
     let error = store.try_acquire(&request).await.unwrap_err();
     assert!(error.is_retryable() && error.to_string().contains("_job.lock"), "{error}");
     let reply = soon_after(|| drop(scanner), store.try_acquire(&request)).await;
-    assert!(matches!(reply, Ok(AcquireReply::Granted(_))), "{reply:?}");
+    assert_matches!(reply, Ok(AcquireReply::Granted(_)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -77,7 +78,7 @@ async fn denied_access_is_permanent_only_if_it_lasts() {
     let error = store.try_acquire(&request).await.unwrap_err();
     assert!(!error.is_retryable() && error.to_string().contains("os error 5"), "{error}");
     let reply = soon_after(|| fs::remove_dir(&gate).unwrap(), store.try_acquire(&request)).await;
-    assert!(matches!(reply, Ok(AcquireReply::Granted(_))), "{reply:?}");
+    assert_matches!(reply, Ok(AcquireReply::Granted(_)));
 }
 
 /// Under contention, the last try may happen to meet a gate whose deletion is pending.

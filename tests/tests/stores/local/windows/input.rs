@@ -1,6 +1,6 @@
 //! Addresses, directories, keys, files of other programs, and the features that Windows lacks.
 
-use std::{collections::BTreeSet, fs, path::Path, time::Duration};
+use std::{assert_matches, collections::BTreeSet, fs, path::Path, time::Duration};
 
 use tasklock::{LocalConfig, LockError, Ttl, backend::Address, connect};
 use tasklock_tests::{
@@ -94,7 +94,7 @@ async fn readers_permits_breaks_and_sockets_are_rejected() {
         lock.break_lock("job").await.unwrap_err(),
     ];
     for error in errors {
-        assert!(matches!(error, LockError::Unsupported { backend: "file", .. }), "{error}");
+        assert_matches!(error, LockError::Unsupported { backend: "file", .. });
     }
     let error = connect("socket:").await.unwrap_err();
     assert!(!error.is_retryable() && error.to_string().contains("on Windows, use `file:`"), "{error}");

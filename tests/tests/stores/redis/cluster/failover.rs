@@ -1,5 +1,7 @@
 //! Masters of a Redis Cluster that are killed, paused and replaced. Every call ends, and fencing tokens rise.
 
+use std::assert_matches;
+
 use tasklock::{
     LossReason, Renew,
     backend::{AcquireReply, AsyncLock, Claim, Intent, WaitReply},
@@ -169,8 +171,8 @@ async fn a_notification_repeated_by_a_replica_is_no_grant() {
     let [_, key, _] = cluster.key_in_each("job").await;
     let slot = cluster.slot_of(&key).await;
     let (held, waits) = (request(&key, Intent::Try), request(&key, Intent::Wait));
-    assert!(matches!(holder.try_acquire(&held).await, Ok(AcquireReply::Granted(_))));
-    assert!(matches!(waiter.try_acquire(&waits).await, Ok(AcquireReply::Busy(_))));
+    assert_matches!(holder.try_acquire(&held).await, Ok(AcquireReply::Granted(_)));
+    assert_matches!(waiter.try_acquire(&waits).await, Ok(AcquireReply::Busy(_)));
     let [_, master, _, _, replica, _] = cluster.nodes() else { panic!("six") };
     let members: Vec<String> = master.ask(&["ZRANGE", &format!("{{tasklock:{key}}}:1:queue"), "0", "-1"]).await;
     let [member] = members.as_slice() else { panic!("{members:?}") };
@@ -186,7 +188,7 @@ async fn a_notification_repeated_by_a_replica_is_no_grant() {
         let reply = soon("the waiter is notified", waiter.wait(&waits)).await.unwrap();
         assert_eq!(matches!(reply, WaitReply::Granted(_)), believed, "{reply:?}");
         // The time of this answer shows which later notifications are new.
-        assert!(matches!(waiter.try_acquire(&waits).await, Ok(AcquireReply::Busy(_))));
+        assert_matches!(waiter.try_acquire(&waits).await, Ok(AcquireReply::Busy(_)));
     }
     waiter.release(&Claim::of(&waits)).await.unwrap();
     holder.release(&Claim::of(&held)).await.unwrap();

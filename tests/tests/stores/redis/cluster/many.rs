@@ -1,6 +1,6 @@
 //! Many calls at once to one node of a cluster.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use tasklock::{
     LockError, Ttl,
@@ -96,7 +96,7 @@ async fn renewals_follow_a_failover_together() {
         let (owner, now, key) = (Owner::named("test"), Clock::current().now(), format!("tasklock:{key}"));
         let ttl = Ttl::For(Duration::from_secs(600));
         let request = Request::new(Key::new(key).unwrap(), LeaseId::fresh(), ttl, Intent::Try, owner, now);
-        assert!(matches!(client.try_acquire(&request).await, Ok(AcquireReply::Granted(_))));
+        assert_matches!(client.try_acquire(&request).await, Ok(AcquireReply::Granted(_)));
         claims.push(Claim::of(&request));
     }
     cluster.fail_over(master).await;
@@ -105,7 +105,7 @@ async fn renewals_follow_a_failover_together() {
     other.acquire(last).await.unwrap().release().await.unwrap();
     let before = [reads(old).await, reads(new).await];
     for outcome in client.renew(&claims).await {
-        assert!(matches!(outcome, Ok(RenewReply::Held { .. })), "{outcome:?}");
+        assert_matches!(outcome, Ok(RenewReply::Held { .. }));
     }
     for (node, before) in [old, new].into_iter().zip(before) {
         let read = reads(node).await - before;

@@ -1,6 +1,7 @@
 //! Pools in a cluster. Each pool is at the master of its slot, and does not change while the slot moves.
 
 use std::{
+    assert_matches,
     collections::{HashMap, HashSet},
     sync::{
         Arc, Mutex, PoisonError,
@@ -84,21 +85,21 @@ async fn every_node_notifies_waiters() {
         let next = request(pool, Intent::Wait);
         let (first, (_, last)) = (granted(&holder, &one).await, granted(&holder, &two).await);
         cluster.reset_counts().await;
-        assert!(matches!(waiter.try_acquire(&next).await, Ok(AcquireReply::Busy(_))));
+        assert_matches!(waiter.try_acquire(&next).await, Ok(AcquireReply::Busy(_)));
         assert_eq!(cluster.calls("evalsha").await, only_here(2));
         assert_eq!(cluster.calls("ssubscribe").await, only_here(1));
         cluster.reset_counts().await;
-        assert!(matches!(holder.release(&Claim::of(&one)).await, Ok(ReleaseReply::Released)));
+        assert_matches!(holder.release(&Claim::of(&one)).await, Ok(ReleaseReply::Released));
         let reply = soon("the waiter is notified", waiter.wait(&next)).await.unwrap();
-        assert!(matches!(reply, WaitReply::Retry), "{reply:?}");
+        assert_matches!(reply, WaitReply::Retry);
         let (member, token) = granted(&waiter, &next).await;
         assert_eq!(member, first.0);
         assert!(token > last);
         assert_eq!(cluster.calls("evalsha").await, only_here(2));
         assert_eq!(cluster.calls("spublish").await, only_here(1));
         assert_eq!(cluster.calls("publish").await, [0; MASTERS]);
-        assert!(matches!(waiter.release(&Claim::of(&next)).await, Ok(ReleaseReply::Released)));
-        assert!(matches!(holder.release(&Claim::of(&two)).await, Ok(ReleaseReply::Released)));
+        assert_matches!(waiter.release(&Claim::of(&next)).await, Ok(ReleaseReply::Released));
+        assert_matches!(holder.release(&Claim::of(&two)).await, Ok(ReleaseReply::Released));
     }
 }
 
@@ -111,17 +112,17 @@ async fn waiters_follow_their_slot() {
     assign(&holder, &pool, &["a"]).await;
     let (held, next) = (request(&pool, Intent::Try), request(&pool, Intent::Wait));
     granted(&holder, &held).await;
-    assert!(matches!(waiter.try_acquire(&next).await, Ok(AcquireReply::Busy(_))));
+    assert_matches!(waiter.try_acquire(&next).await, Ok(AcquireReply::Busy(_)));
     let slot = cluster.slot_of(&pool).await;
     cluster.move_slot(slot, 0, 1).await;
     let reply = soon("the waiter is notified that the slot has moved", waiter.wait(&next)).await.unwrap();
-    assert!(matches!(reply, WaitReply::Retry), "{reply:?}");
-    assert!(matches!(waiter.try_acquire(&next).await, Ok(AcquireReply::Busy(_))));
+    assert_matches!(reply, WaitReply::Retry);
+    assert_matches!(waiter.try_acquire(&next).await, Ok(AcquireReply::Busy(_)));
     assert_eq!(cluster.listeners(&cluster.nodes()[1], slot).await, 1);
-    assert!(matches!(holder.release(&Claim::of(&held)).await, Ok(ReleaseReply::Released)));
+    assert_matches!(holder.release(&Claim::of(&held)).await, Ok(ReleaseReply::Released));
     soon("the new node notifies the waiter", waiter.wait(&next)).await.unwrap();
     granted(&waiter, &next).await;
-    assert!(matches!(waiter.release(&Claim::of(&next)).await, Ok(ReleaseReply::Released)));
+    assert_matches!(waiter.release(&Claim::of(&next)).await, Ok(ReleaseReply::Released));
 }
 
 /// A pool moves to another node key by key, while it is in use. Until the slot has moved, no member is acquired, no
@@ -218,7 +219,7 @@ async fn a_hung_master_does_not_delay_other_renewals() {
     }
     let mut lock = request(&pools[0], Intent::Try);
     (lock.key, lock.mode) = (Key::new(format!("tasklock:{}", pools[0])).unwrap(), Mode::Exclusive);
-    assert!(matches!(client.try_acquire(&lock).await, Ok(AcquireReply::Granted(_))));
+    assert_matches!(client.try_acquire(&lock).await, Ok(AcquireReply::Granted(_)));
     claims.push(Claim::of(&lock));
     let [hung, others @ ..] = &cluster.nodes()[..MASTERS] else { panic!("three") };
     cluster.reset_counts().await;

@@ -1,6 +1,6 @@
 //! A Redis Cluster of six nodes: which node a call goes to, and what happens while slots move.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use tasklock::{
     LockError, Locker, RedisConfig, Ttl,
@@ -37,10 +37,10 @@ async fn every_node_notifies_waiters() {
     let (holder, waiter) = (cluster.client().await, cluster.client().await);
     for (node, key) in cluster.key_in_each("job").await.iter().enumerate() {
         let (held, next) = (request(key, Intent::Try), request(key, Intent::Wait));
-        assert!(matches!(holder.try_acquire(&held).await, Ok(AcquireReply::Granted(_))));
-        assert!(matches!(waiter.try_acquire(&next).await, Ok(AcquireReply::Busy(_))));
+        assert_matches!(holder.try_acquire(&held).await, Ok(AcquireReply::Granted(_)));
+        assert_matches!(waiter.try_acquire(&next).await, Ok(AcquireReply::Busy(_)));
         cluster.reset_counts().await;
-        assert!(matches!(holder.release(&Claim::of(&held)).await, Ok(ReleaseReply::Released)));
+        assert_matches!(holder.release(&Claim::of(&held)).await, Ok(ReleaseReply::Released));
         let reply = soon("the waiter is notified", waiter.wait(&next)).await.unwrap();
         let WaitReply::Granted(grant) = reply else { panic!("the notification must grant the lock: {reply:?}") };
         assert!(grant.provisional);
@@ -49,7 +49,7 @@ async fn every_node_notifies_waiters() {
         assert_eq!(cluster.calls("evalsha").await, expected);
         assert_eq!(cluster.calls("spublish").await, expected);
         assert_eq!(cluster.calls("publish").await, [0; MASTERS]);
-        assert!(matches!(waiter.release(&Claim::of(&next)).await, Ok(ReleaseReply::Released)));
+        assert_matches!(waiter.release(&Claim::of(&next)).await, Ok(ReleaseReply::Released));
     }
 }
 
@@ -70,7 +70,7 @@ async fn an_uncontended_lock_takes_two_calls() {
         let held = lock.acquire(&key).await.unwrap();
         cluster.reset_counts().await;
         let waiter = request(&key, Intent::Wait);
-        assert!(matches!(other.try_acquire(&waiter).await, Ok(AcquireReply::Busy(_))));
+        assert_matches!(other.try_acquire(&waiter).await, Ok(AcquireReply::Busy(_)));
         assert_eq!(cluster.calls("evalsha").await, [0, calls_to_wait, 0]);
         assert_eq!(cluster.calls("ssubscribe").await, [0, calls_to_wait - 1, 0]);
         other.release(&Claim::of(&waiter)).await.unwrap();
@@ -86,7 +86,7 @@ async fn renewals_are_split_by_node() {
     let mut claims = Vec::new();
     for i in 0..60 {
         let request = request(&format!("job {i}"), Intent::Try);
-        assert!(matches!(client.try_acquire(&request).await, Ok(AcquireReply::Granted(_))));
+        assert_matches!(client.try_acquire(&request).await, Ok(AcquireReply::Granted(_)));
         claims.push(Claim::of(&request));
     }
     claims.insert(30, Claim::of(&request("job 7", Intent::Try)));
@@ -293,7 +293,7 @@ async fn servers_without_cluster_mode_are_refused() {
         ("redis-sentinel://a,b?service=", "empty"),
     ] {
         let error = connect(address).await.unwrap_err();
-        assert!(matches!(error, LockError::InvalidUrl(_)), "{address}: {error:?}");
+        assert_matches!(error, LockError::InvalidUrl(_), "{address}: {error:?}");
         assert!(error.to_string().contains(says), "{address}: {error}");
     }
     let shown = format!("{:?}", RedisConfig::from_url("redis-cluster://u:hunter2@a:1,b:2").unwrap());

@@ -2,6 +2,7 @@
 //! majority, errors report an outage and not contention. Fencing tokens always rise.
 
 use std::{
+    assert_matches,
     pin::pin,
     sync::{
         Arc,
@@ -240,15 +241,15 @@ async fn a_release_notifies_a_waiter() {
         let (held, mut waits) = (request(Duration::from_secs(50)), request(Duration::from_secs(50)));
         waits.intent = Intent::Wait;
         granted(&here, &held).await;
-        assert!(matches!(there.try_acquire(&waits).await, Ok(AcquireReply::Busy(_))));
+        assert_matches!(there.try_acquire(&waits).await, Ok(AcquireReply::Busy(_)));
         let mut wait = pin!(there.wait(&waits));
         assert!(poll_times(wait.as_mut(), 1).await.is_none(), "the waiter was notified while the lock was held");
-        assert!(matches!(here.release(&Claim::of(&held)).await, Ok(ReleaseReply::Released)));
+        assert_matches!(here.release(&Claim::of(&held)).await, Ok(ReleaseReply::Released));
         soon("the waiter is notified", wait).await.unwrap();
         let mut again = waits.clone();
         again.intent = Intent::Poll { attempt: 1 };
         granted(&there, &again).await;
-        assert!(matches!(there.release(&Claim::of(&waits)).await, Ok(ReleaseReply::Released)));
+        assert_matches!(there.release(&Claim::of(&waits)).await, Ok(ReleaseReply::Released));
     }
 }
 

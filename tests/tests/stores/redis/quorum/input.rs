@@ -1,6 +1,6 @@
 //! Addresses and settings of a quorum, and the errors for wrong ones.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use tasklock::{LockError, Locker, QuorumConfig, QuorumLock, RedisConfig, Ttl, connect, redis::Value};
 use tasklock_tests::{
@@ -45,7 +45,7 @@ async fn by_tls() {
     let lock = Locker::new(config.connect().await.unwrap()).unwrap();
     lock.acquire("job").await.unwrap().release().await.unwrap();
     let untrusted = connect(quorum.url().replace("redis-quorum", "rediss-quorum")).await.unwrap_err();
-    assert!(matches!(untrusted, LockError::Backend(_)), "TLS to ports without TLS: {untrusted:?}");
+    assert_matches!(untrusted, LockError::Backend(_), "TLS to ports without TLS: {untrusted:?}");
 }
 
 /// A node's certificate is rejected because the client has the CA of the last node for it.
@@ -94,10 +94,10 @@ async fn invalid_addresses_are_refused() {
         let shown = format!("{error} {error:?}");
         assert!(shown.contains(says), "{url}: {shown}");
         assert!(!shown.contains("hunter2"), "{shown}");
-        assert!(matches!(error, LockError::InvalidUrl(_) | LockError::InvalidOption(_)), "{url}: {error:?}");
+        assert_matches!(error, LockError::InvalidUrl(_) | LockError::InvalidOption(_), "{url}: {error:?}");
     }
     for url in ["redis-quorum://a,b,c?timeout=1s&timeout=2s", "redis://a", ":hunter2"] {
-        assert!(matches!(QuorumConfig::from_url(url), Err(LockError::InvalidUrl(_))), "{url}");
+        assert_matches!(QuorumConfig::from_url(url), Err(LockError::InvalidUrl(_)), "{url}");
     }
 }
 

@@ -1,6 +1,6 @@
 //! Requests that reach one node late.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use tasklock::{Guard, LockError, QuorumConfig, Renew, connect};
 use tasklock_tests::{
@@ -73,7 +73,7 @@ async fn a_late_mend_restores_no_lease_over_a_later_one() {
     let nodes = [(); 3].map(|()| RedisServer::start());
     let (held, _proxy) = displaced_holder(&nodes, b"$4\r\nmend", 1).await;
     let renewed = held.extend(TTL).await;
-    assert!(matches!(renewed, Err(LockError::Lost { .. })), "{renewed:?}");
+    assert_matches!(renewed, Err(LockError::Lost { .. }));
 }
 
 /// The node then reports a free vote, but the majority of that renewal is out of date.
@@ -82,7 +82,7 @@ async fn a_late_renewal_causes_no_mend_over_a_later_lease() {
     let nodes = [(); 3].map(|()| RedisServer::start());
     let (held, _proxy) = displaced_holder(&nodes, b"$5\r\nrenew", 2).await;
     let renewed = held.extend(TTL).await;
-    assert!(matches!(renewed, Err(LockError::Lost { .. })), "{renewed:?}");
+    assert_matches!(renewed, Err(LockError::Lost { .. }));
 }
 
 /// A node has lost its vote, as in a rolling restart. Another client tries the lock between each renewal and its mend.

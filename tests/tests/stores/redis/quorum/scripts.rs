@@ -1,5 +1,7 @@
 //! The Lua script of a quorum node. Each test covers an order of events in which a simpler script would fail.
 
+use std::assert_matches;
+
 use tasklock::redis::{self, PushKind, Value, aio::MultiplexedConnection};
 use tasklock_tests::{
     eventually,
@@ -336,7 +338,7 @@ async fn a_node_that_has_lost_its_data_waits_and_starts_at_its_clock() {
     assert!(left <= LONGEST, "{left}");
     let longest = u64::try_from(node.server.ask::<i64>(&["PTTL", "{job}:1:vote"]).await.max(0)).unwrap();
     assert_eq!(longest, 0, "the node has no vote");
-    assert!(matches!(node.step("renew", A, before).await, Said::Quarantined(_)), "a renewal is a vote");
+    assert_matches!(node.step("renew", A, before).await, Said::Quarantined(_), "a renewal is a vote");
     assert_eq!(node.step("mend", A, before).await, Said::No, "an old vote was restored");
     node.until_it_votes().await;
     let Said::Stands(_, counter) = node.step("try", B, before).await else { panic!("voted for less") };
@@ -359,9 +361,9 @@ async fn a_node_with_old_data_waits_too() {
     node.server.restart();
     let mark: Option<String> = node.server.ask(&["GET", "tasklock:1:boot"]).await;
     assert!(mark.is_some(), "the snapshot has the mark");
-    assert!(matches!(node.step("try", B, 15).await, Said::Quarantined(_)), "the node has voted for ballot 20");
+    assert_matches!(node.step("try", B, 15).await, Said::Quarantined(_), "the node has voted for ballot 20");
     node.until_it_votes().await;
-    assert!(matches!(node.step("try", B, 15).await, Said::Stands(..)), "voted for less than before");
+    assert_matches!(node.step("try", B, 15).await, Said::Stands(..), "voted for less than before");
 }
 
 /// A node that writes each vote to disk before it replies need not wait. It waits only if its data was deleted.
@@ -377,7 +379,7 @@ async fn a_node_that_loses_nothing_does_not_wait() {
     assert_eq!(node.step("leave", A, 10).await, Said::Yes);
     assert_eq!(node.step("try", B, 11).await, Said::Yes);
     let _: Value = node.server.ask(&["FLUSHALL"]).await;
-    assert!(matches!(node.step("try", A, 12).await, Said::Quarantined(_)), "the boot mark was deleted");
+    assert_matches!(node.step("try", A, 12).await, Said::Quarantined(_), "the boot mark was deleted");
 }
 
 #[tokio::test]
@@ -385,9 +387,9 @@ async fn an_emptied_node_waits() {
     let node = Node::new().await;
     assert_eq!(node.step("try", A, 10).await, Said::Yes);
     let _: Value = node.server.ask(&["FLUSHALL"]).await;
-    assert!(matches!(node.step("try", B, u64::MAX >> 12).await, Said::Quarantined(_)));
+    assert_matches!(node.step("try", B, u64::MAX >> 12).await, Said::Quarantined(_));
     assert_eq!(node.found().await, Said::No, "a node that waits is not new");
-    assert!(matches!(node.step("try", B, u64::MAX >> 12).await, Said::Quarantined(_)));
+    assert_matches!(node.step("try", B, u64::MAX >> 12).await, Said::Quarantined(_));
 }
 
 /// The longest ttl of all clients counts, even if the node learns it after the restart.
@@ -395,11 +397,11 @@ async fn an_emptied_node_waits() {
 async fn a_node_waits_for_the_longest_ttl_of_all_clients() {
     let mut node = Node::unmarked(RedisServer::start()).await;
     node.longest = 100;
-    assert!(matches!(node.step("try", A, 10).await, Said::Quarantined(left) if left <= 100));
+    assert_matches!(node.step("try", A, 10).await, Said::Quarantined(left) if left <= 100);
     node.longest = 3_600_000;
-    assert!(matches!(node.step("try", A, 10).await, Said::Quarantined(left) if left > 3_000_000));
+    assert_matches!(node.step("try", A, 10).await, Said::Quarantined(left) if left > 3_000_000);
     node.longest = 100;
-    assert!(matches!(node.step("try", A, 10).await, Said::Quarantined(left) if left > 3_000_000));
+    assert_matches!(node.step("try", A, 10).await, Said::Quarantined(left) if left > 3_000_000);
 }
 
 /// A broken lock is not renewed and not mended, and the next ballot is above it.
@@ -428,7 +430,7 @@ async fn a_failed_break_does_not_notify_the_holder() {
     assert_eq!(node.step("try", A, 10).await, Said::Yes);
     let _: Value = node.server.ask(&["RENAME", "{job}:1:ballots", "kept"]).await;
     let _: Value = node.server.ask(&["HSET", "{job}:1:ballots", "not", "a counter"]).await;
-    assert!(matches!(node.step("revoke", A, 0).await, Said::Other(_)));
+    assert_matches!(node.step("revoke", A, 0).await, Said::Other(_));
     let _: Value = node.server.ask(&["RENAME", "kept", "{job}:1:ballots"]).await;
     assert_eq!(node.step("renew", A, 10).await, Said::Yes, "its vote has not ended");
     let _: i64 = node.server.ask(&["PUBLISH", "tasklock:1:inbox:revoked", "nothing before"]).await;
@@ -506,7 +508,7 @@ async fn a_release_needs_no_right_to_publish() {
     assert_eq!(node.call(&mut mute, "wait", B, 11, TTL).await, held(A, 10));
     assert_eq!(node.call(&mut mute, "leave", A, 10, 0).await, Said::Yes);
     assert_eq!(node.call(&mut mute, "poll", B, 12, TTL).await, Said::Yes);
-    assert!(matches!(node.call(&mut mute, "hello", "", 0, 0).await, Said::Other(_)));
+    assert_matches!(node.call(&mut mute, "hello", "", 0, 0).await, Said::Other(_));
 }
 
 /// A key of another type fails only its own step. The other steps of the call are carried out.
@@ -521,7 +523,7 @@ async fn a_failed_step_does_not_affect_other_steps() {
     }
     let answer: Value = call.query_async(&mut node.server.connection().await).await.unwrap();
     let Value::Array(answers) = answer else { panic!("{answer:?}") };
-    assert!(matches!(&answers[0], Value::Array(message) if message.len() == 1), "{answers:?}");
+    assert_matches!(&answers[0], Value::Array(message) if message.len() == 1, "{answers:?}");
     assert_eq!(answers[1], Value::Int(1));
     assert!(node.ttl().await > 0);
 }

@@ -1,6 +1,9 @@
 //! Votes for a lease that come late, get lost with a node, or are repeated.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::{
+    assert_matches,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use tasklock::{
     LossReason, QuorumConfig, Renew,
@@ -89,7 +92,7 @@ async fn without_quarantine_there_would_be_two_holders() {
             // The holder has no majority left, but no other client can have one. So the renewal fails with a retryable
             // error, and the holder relies on its deadline.
             let renewed = first.renew(&[Claim::of(&held)]).await;
-            assert!(matches!(&renewed[..], [Err(error)] if error.is_retryable()), "{renewed:?}");
+            assert_matches!(&renewed[..], [Err(error)] if error.is_retryable());
         } else {
             eventually("without quarantine, there must be two holders", is_granted_again).await;
         }
@@ -166,8 +169,8 @@ async fn a_repeated_request_returns_the_same_token() {
     let token = granted(&lock, &held).await;
     quorum.nodes[2].kill();
     assert_eq!(granted(&lock, &held).await, token);
-    assert!(matches!(lock.release(&Claim::of(&held)).await, Ok(ReleaseReply::Released)));
-    assert!(matches!(lock.release(&Claim::of(&held)).await, Ok(ReleaseReply::NotHeld)));
+    assert_matches!(lock.release(&Claim::of(&held)).await, Ok(ReleaseReply::Released));
+    assert_matches!(lock.release(&Claim::of(&held)).await, Ok(ReleaseReply::NotHeld));
     assert!(granted(&lock, &request(Duration::from_secs(20))).await > token);
 }
 
@@ -183,7 +186,7 @@ async fn a_lost_lease_is_forgotten() {
     let mut claim = Claim::of(&request);
     claim.token = Some(token);
     let renewed = soon("an answer", lock.renew(&[claim])).await;
-    assert!(matches!(renewed[..], [Ok(RenewReply::NotHeld)]), "{renewed:?}");
+    assert_matches!(renewed[..], [Ok(RenewReply::NotHeld)]);
     let seen = format!("{lock:?}");
     assert!(seen.contains("acquisitions: 0"), "{seen}");
 }

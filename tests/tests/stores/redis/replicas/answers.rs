@@ -1,6 +1,6 @@
 //! Which answers wait for the replicas, and which do not.
 
-use std::{num::NonZeroU32, slice};
+use std::{assert_matches, num::NonZeroU32, slice};
 
 use futures_util::future::{FutureExt as _, LocalBoxFuture, join_all};
 use tasklock::{
@@ -48,7 +48,7 @@ async fn hold(store: &RedisLock, key: &str, mode: Mode) -> Request {
     if mode == Mode::Member {
         fill_pool(store, &request).await.unwrap();
     }
-    assert!(matches!(store.try_acquire(&request).await.unwrap(), AcquireReply::Granted(_)));
+    assert_matches!(store.try_acquire(&request).await.unwrap(), AcquireReply::Granted(_));
     renew(store, &permanent(&request)).await.unwrap();
     request
 }
@@ -125,7 +125,7 @@ async fn without_the_replica_only_harmless_answers_pass() {
         let claims = [permanent(holder), permanent(&stranger)];
         let (renewed, attempt, state) =
             tokio::join!(store.renew(&claims), store.try_acquire(&stranger), AsyncLock::inspect(&store, &holder.key));
-        assert!(matches!(renewed[..], [Err(_), Ok(RenewReply::NotHeld)]), "{renewed:?}");
+        assert_matches!(renewed[..], [Err(_), Ok(RenewReply::NotHeld)]);
         assert!(matches!(attempt, Ok(AcquireReply::Busy(_))) && state.is_ok(), "{attempt:?} {state:?}");
     });
     // All at once, so that the steps share calls.
@@ -199,7 +199,7 @@ mod long {
                 replica.pause();
                 assert_unknown(&renew(&store, &claim).await.unwrap_err(), "only 0 of 1 replicas");
                 replica.resume();
-                assert!(matches!(renew(&store, &claim).await.unwrap(), RenewReply::Held { .. }));
+                assert_matches!(renew(&store, &claim).await.unwrap(), RenewReply::Held { .. });
             };
             cluster.begin_move(slot, 0, 1).await;
             depends_on(first_replica).await;

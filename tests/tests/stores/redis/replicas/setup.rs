@@ -1,5 +1,7 @@
 //! Addresses, permissions and `doctor`.
 
+use std::assert_matches;
+
 use tasklock::{QuorumConfig, RedisConfig, connect, redis::Value};
 use tasklock_tests::{
     Scene, Shell,
@@ -56,7 +58,7 @@ async fn doctor_mentions_the_setting_and_reports_what_it_lacks() {
     let plain = Shell::new(format!("{}?{PATIENT}", pair.plain_url())).show("doctor").await;
     let report = text(&plain.stdout);
     let settings: Vec<_> = report.lines().filter(|line| line.contains(" settings ")).collect();
-    assert!(matches!(settings[..], [line] if line.starts_with("ok") && line.contains("`replicas=1`")), "{report}");
+    assert_matches!(settings[..], [line] if line.starts_with("ok") && line.contains("`replicas=1`"), "{report}");
 
     let lock = locker(&pair.master, PATIENT).await;
     let findings = lock.findings().await.unwrap();

@@ -1,6 +1,6 @@
 //! Only a master that its replicas follow may say that a ticket has ended.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use tasklock::{LockError, Ticket, Ttl, connector, locks::ReleaseOutcome};
 use tasklock_tests::servers::{RedisPair, Server as _};
@@ -20,10 +20,10 @@ async fn a_deposed_master_ends_no_ticket_of_its_successor() {
     let parked = stale.ticket("k", &ticket);
     let (renewed, resumed, released) = join!(parked.renew(), parked.resume(), parked.release());
     for outcome in [renewed, resumed.map(drop), released.map(drop)] {
-        assert!(matches!(&outcome, Err(LockError::Backend(error)) if error.is_retryable()), "{outcome:?}");
+        assert_matches!(&outcome, Err(LockError::Backend(error)) if error.is_retryable());
     }
 
     let unknown = lock.ticket("k", &Ticket::new(Ttl::Never).unwrap());
-    assert!(matches!(unknown.renew().await, Err(LockError::TicketEnded { .. })));
+    assert_matches!(unknown.renew().await, Err(LockError::TicketEnded { .. }));
     assert_eq!(lock.ticket("k", &ticket).release().await.unwrap(), ReleaseOutcome::Released);
 }
