@@ -26,6 +26,21 @@ fn the_map_of_the_core_lists_its_folders() {
 }
 
 #[test]
+fn the_map_of_the_core_lists_each_thread_local_and_task_local() {
+    let (map, mut found) = (read(MAP), 0);
+    for path in published_sources() {
+        let source = fs::read_to_string(&path).expect("a source file");
+        for block in source.split("_local! {\n").skip(1).filter_map(|rest| rest.split("\n}").next()) {
+            for name in block.lines().filter_map(|line| line.trim().strip_prefix("static ")?.split(':').next()) {
+                assert!(map.contains(&format!("| `{name}` |")), "{MAP} lacks {name} of {}", path.display());
+                found += 1;
+            }
+        }
+    }
+    assert!(found > 0, "the search finds nothing");
+}
+
+#[test]
 fn the_pages_for_maintainers_name_files_that_exist() {
     for page in [MAP, TESTS, PROMISES] {
         let text = read(page);
