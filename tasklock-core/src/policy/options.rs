@@ -373,8 +373,8 @@ macro_rules! setters {
         /// The longest time a lock stays taken, even with renewals: at least 50 ms. There is no limit by default. After
         /// that time, its holder loses the lock.
         ///
-        /// The next waiter gets the lock at most 100 ms later, even if the guard still exists. A holder that ignores
-        /// the loss then runs concurrently with the next holder.
+        /// If that cancels a body, the next waiter gets the lock after the `lock_delay`. If the holder keeps running,
+        /// as under a guard, the next waiter gets the lock at most 100 ms later, and both run concurrently.
         pub fn max_hold(self, max: std::time::Duration) -> Self {
             self.set(|options| options.max_hold = Some(max))
         }
