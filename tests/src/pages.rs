@@ -1,5 +1,6 @@
 //! Each block of Rust on these pages is a test.
 
+#[cfg(feature = "cron")]
 #[doc = include_str!("../../README.md")]
 mod readme {}
 

@@ -8,14 +8,19 @@ const LATENCY: &str = "1 task: median, µs";
 
 /// Writes the figures of `page` into `readme`.
 pub(super) fn fill(readme: &mut String, page: &str) -> Result<(), Failure> {
-    let round_trip = figure(page, "free", "one round trip (`GET`)", LATENCY)?;
-    let uncontended =
-        format!("acquire and release an uncontended lock, median, µs; a round trip takes {round_trip} µs");
+    let uncontended = |table, place| {
+        let round_trip = figure(page, table, "one round trip (`GET`)", LATENCY)?;
+        let label = "median time to acquire and release an uncontended lock, µs";
+        Ok::<_, Failure>(format!("{label}, {place} with a round trip of {round_trip} µs"))
+    };
+    let on_loopback = uncontended("free", "on a loopback")?;
+    let with_delay = uncontended("free-with-delay", "behind a network delay")?;
     let mut text = "| measured on one Redis server | tasklock | `rslock` |\n|---|---|---|".to_owned();
     for (label, table, column) in [
         ("p99 wait for a contended lock, ms: 64 tasks in 4 processes hold it for 1 ms", "busy", "p99 wait, ms"),
         ("acquisitions per task in that test, fewest and most", "busy", "acquisitions per task, fewest:most"),
-        (&uncontended, "free", LATENCY),
+        (&on_loopback, "free", LATENCY),
+        (&with_delay, "free-with-delay", LATENCY),
     ] {
         let [ours, theirs] = [TASKLOCK, "`rslock`"].map(|library| figure(page, table, library, column));
         text.push_str(&format!("\n| {label} | {} | {} |", ours?, theirs?));
