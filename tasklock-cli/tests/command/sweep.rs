@@ -8,7 +8,7 @@ use tasklock_tests::{eventually, processes::signal, servers::RedisServer, soon, 
 use tokio::{process::Child, time::sleep};
 
 use self::Phase::{Connecting, Draining, Ending, Recording, Running, Waiting};
-use super::{MOMENT, Shell, as_other_user, gone};
+use super::{MOMENT, Shell, gone};
 
 const SIGNALS: [Signal; 5] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::KILL, Signal::STOP];
 
@@ -22,13 +22,6 @@ const PLAIN: &str = "echo $$ > program; echo subject >> journal; exec cat finish
 const SCRIPT: &str = "echo $$ > program; sh child; echo done";
 const CHILD: &str = "trap 'trap \"\" TERM INT HUP; kill $!; echo > stopping; sleep 0.5; exit 1' TERM INT HUP
                      cat finish & echo subject >> journal; wait";
-
-/// The work happens in a process without the parent, the session and the variables of the command.
-const DAEMON: &str = "echo $$ > program; setsid --fork env -i sh -c 'echo subject >> journal; exec cat finish' | cat";
-
-fn of_other_user() -> String {
-    format!("echo $$ > program; {} 'echo subject; read line' >> journal 0<> finish", as_other_user())
-}
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Phase {
@@ -168,6 +161,15 @@ async fn no_signal_lets_a_second_program_run_beside_once() {
 #[cfg(feature = "stress")]
 mod long {
     use super::*;
+    use crate::as_other_user;
+
+    /// The work happens in a process without the parent, the session and the variables of the command.
+    const DAEMON: &str =
+        "echo $$ > program; setsid --fork env -i sh -c 'echo subject >> journal; exec cat finish' | cat";
+
+    fn of_other_user() -> String {
+        format!("echo $$ > program; {} 'echo subject; read line' >> journal 0<> finish", as_other_user())
+    }
 
     const SCHEDULE: &str = "schedule job --cron @yearly --catch-up";
 

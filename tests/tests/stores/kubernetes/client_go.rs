@@ -1,8 +1,7 @@
 //! One Lease for tasklock and for the leader election of client-go, in a real kube-scheduler.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use serde_json::Value;
 use tasklock::{Guard, Locker};
 use tasklock_tests::{
     eventually,
@@ -16,8 +15,6 @@ use tokio::task::JoinHandle;
 
 const NAME: &str = "shared-leader";
 const TTL: Duration = Duration::from_secs(3);
-/// The duration of the scheduler's lease. A scheduler exits if it cannot renew for that long, as on a busy machine.
-const THEIRS: Duration = Duration::from_secs(15);
 
 fn wait(lock: &Locker) -> JoinHandle<Guard> {
     let lock = lock.key(NAME).ttl(TTL).wait(tasklock::Wait::Forever);
@@ -57,7 +54,14 @@ async fn a_scheduler_replaces_a_dead_holder_and_releases() {
 
 #[cfg(feature = "stress")]
 mod long {
+    use std::time::Instant;
+
+    use serde_json::Value;
+
     use super::*;
+
+    /// The duration of the scheduler's lease. A scheduler exits if it cannot renew for that long, as on a busy machine.
+    const THEIRS: Duration = Duration::from_secs(15);
 
     /// The stages share one test, because a scheduler takes seconds to start.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,12 +6,10 @@ use tasklock_tests::{
     name,
     servers::{
         Proxy,
-        postgres::{builder, locker, own_server, shared, url_at},
+        postgres::{builder, own_server, shared, url_at},
     },
-    shared::keeping::{self, Renewals, TTL},
-    soon,
+    shared::keeping::{Renewals, TTL},
 };
-use tokio::task::JoinSet;
 
 /// The statement of an acquisition hangs on the only connection, for longer than the ttl.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -43,6 +41,8 @@ async fn slow_commits_cost_no_lock() {
 
 #[cfg(feature = "stress")]
 mod long {
+    use tasklock_tests::shared::keeping;
+
     use super::*;
 
     /// The replies are slower than `timeout`, too.
@@ -58,7 +58,12 @@ mod long {
 
 #[cfg(feature = "stress")]
 mod load {
-    use tasklock_tests::shared::steady_load;
+    use tasklock_tests::{
+        servers::postgres::locker,
+        shared::{keeping, steady_load},
+        soon,
+    };
+    use tokio::task::JoinSet;
 
     use super::*;
 

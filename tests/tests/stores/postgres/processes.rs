@@ -1,11 +1,6 @@
 //! Processes that are killed or paused by signals.
 
-use tasklock_tests::{
-    Scene,
-    servers::postgres::{Bouncer, shared},
-    shared::processes::add_to_a_fenced_database,
-    soon, until_waiting,
-};
+use tasklock_tests::{Scene, servers::postgres::shared, soon, until_waiting};
 
 /// The dead writer's position in the queue would last for 90 s.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -21,6 +16,8 @@ async fn a_dead_waiting_writer_does_not_block_readers() {
 
 #[cfg(feature = "stress")]
 mod long {
+    use tasklock_tests::{servers::postgres::Bouncer, shared::processes::add_to_a_fenced_database};
+
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use tasklock::{
-    LockError, RetryPolicy,
+    RetryPolicy,
     backend::{AcquireReply, AsyncLock as _, Intent, Mode},
 };
 use tasklock_tests::{
@@ -90,6 +90,8 @@ async fn all_adds_few_entries_to_pg_stat_statements() {
 #[cfg(feature = "stress")]
 mod long {
     use std::assert_matches;
+
+    use tasklock::LockError;
 
     use super::*;
 

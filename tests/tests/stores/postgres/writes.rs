@@ -1,7 +1,5 @@
 //! Writes of values that wait for a connection share a statement and a commit.
 
-use std::time::Duration;
-
 use futures_util::future::join_all;
 use tasklock::{
     Ttl, When,
@@ -15,7 +13,7 @@ use tasklock_tests::{
     soon,
 };
 
-use super::{batches::WAITS_FOR_THE_STANDBY, groups::logged, late::with_revision};
+use super::{batches::WAITS_FOR_THE_STANDBY, groups::logged};
 
 const WRITTEN: &str = "SELECT FROM tasklock.value WHERE value = 'new'";
 
@@ -160,9 +158,12 @@ async fn joined_writes_yield_to_a_sweep() {
 
 #[cfg(feature = "stress")]
 mod long {
-    use std::sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+    use std::{
+        sync::{
+            Arc,
+            atomic::{AtomicUsize, Ordering::Relaxed},
+        },
+        time::Duration,
     };
 
     use tasklock::postgres::SCHEMA_REVISION;
@@ -170,6 +171,7 @@ mod long {
     use tokio::task::JoinSet;
 
     use super::*;
+    use crate::late::with_revision;
 
     #[tokio::test]
     async fn writes_are_joined_from_revision_4_on() {

@@ -7,7 +7,7 @@ use tasklock_tests::{
     name,
     servers::{
         Server as _,
-        rabbitmq::{Broker, builder, locker},
+        rabbitmq::{Broker, locker},
     },
 };
 
@@ -76,6 +76,7 @@ async fn a_channel_without_a_consumer_is_used_again() {
 #[cfg(feature = "stress")]
 mod long {
     use futures_util::future::join_all;
+    use tasklock_tests::servers::rabbitmq::builder;
 
     use super::*;
 

@@ -9,11 +9,10 @@ use tasklock::{
     backend::{AcquireReply, AsyncLock as _, BackendError, Claim, Clock, Intent, LeaseId, Request},
     inspect::Owner,
     keys::Key,
-    locks::ReleaseOutcome,
     testing::{poll_times, until_quiet},
 };
 use tasklock_tests::{
-    Seen, eventually, logged, name,
+    Seen, eventually, name,
     servers::{
         PATIENT, Server as _,
         rabbitmq::{Broker, Proxy, Raw, Settings, builder, client, locker},
@@ -264,6 +263,9 @@ async fn strong_fencing_is_refused() {
 
 #[cfg(feature = "stress")]
 mod long {
+    use tasklock::locks::ReleaseOutcome;
+    use tasklock_tests::logged;
+
     use super::*;
 
     /// An operator closes the connection of a holder. The holder learns of the loss, and the waiter gets the lock with a

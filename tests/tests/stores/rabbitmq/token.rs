@@ -1,11 +1,8 @@
 //! The lock message of a queue: created once, replaced if it is missing, and harmless if there are two.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::{Duration, Instant},
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
 };
 
 use futures_util::future::join_all;
@@ -228,6 +225,8 @@ async fn long_keys_name_different_locks() {
 
 #[cfg(feature = "stress")]
 mod long {
+    use std::time::{Duration, Instant};
+
     use super::*;
 
     /// A waiter notices a missing lock message after one `recheck`.

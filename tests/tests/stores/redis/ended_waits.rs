@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use tasklock::{LockError, Locker, backend::AsyncLock, connect};
-use tasklock_tests::{
-    Seen, eventually,
-    servers::{RedisCluster, RedisQuorum, RedisServer, Server},
-};
+use tasklock_tests::{Seen, eventually, servers::RedisServer};
 
 /// Lets `fault` happen when the waiter has made its early polls.
 async fn wait_during(backend: impl AsyncLock, key: &str, fault: impl Future) -> LockError {
@@ -40,6 +37,8 @@ async fn a_lost_subscription_is_no_outage() {
 #[cfg(feature = "stress")]
 mod long {
     use std::assert_matches;
+
+    use tasklock_tests::servers::{RedisCluster, RedisQuorum, Server};
 
     use super::*;
 

@@ -5,6 +5,7 @@ mod failover;
 mod maintenance;
 mod outages;
 mod setup;
+#[cfg(feature = "stress")]
 mod sweep;
 mod tickets;
 

@@ -1,18 +1,15 @@
 //! Each command of the check meets each fault: once, and always.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::SeqCst},
-    },
-    time::{Duration, Instant},
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering::SeqCst},
 };
 
 use tasklock::{LockError, Locker, connector};
-use tasklock_tests::{eventually, logged, servers::RedisServer, soon};
+use tasklock_tests::{eventually, logged, servers::RedisServer};
 
 use super::{
-    UNPROTECTED, assert_names, checked_locker,
+    UNPROTECTED, checked_locker,
     evictions::{cache, fill},
     hold, locker, mark, pretend_restart, refusal,
     relay::{Action, Relay, is_mark_script, without_info_in_scripts},
@@ -32,9 +29,6 @@ const PERMANENT: [Action; 6] = [
     Action::Answer("return {}"),
     Action::Answer("return false"),
 ];
-const TRANSIENT: [Action; 3] = [BUSY, LOADING, Action::Close];
-/// The parts of the error for a failed check.
-const NAMES_THE_CHECK: [&str; 2] = ["the check for a quarantine", "`quarantine=0`"];
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Command {
@@ -182,25 +176,6 @@ async fn always_permanent(command: Command) {
     }
 }
 
-async fn always_transient(command: Command, faults: &[Action]) {
-    let cell = Cell::start(command).await;
-    for fault in faults {
-        let lock = connect_with_lasting_fault(&cell, fault).await;
-        let wait = lock.key("job").patience(Duration::from_secs(2));
-        assert_names(&soon("the waiter gives up", wait.acquire()).await.unwrap_err(), NAMES_THE_CHECK);
-        assert_names(&lock.acquire_if_free("other").await.unwrap_err(), NAMES_THE_CHECK);
-
-        let spared = usize::from(command == Command::Slots);
-        cell.inject(fault, move |call| call >= spared);
-        let unprotected = cell.connect("0").await.unwrap();
-        soon("a lock without the check", unprotected.synchronized("free", async {})).await.unwrap();
-
-        cell.heal();
-        soon("a lock after the fault", lock.synchronized("free", async {})).await.unwrap();
-        lock.shutdown().await;
-    }
-}
-
 /// Without the count, a whole check follows each attempt.
 async fn always_without_count(command: Command) {
     for fault in [BUSY, FORBIDDEN, Action::Answer("return 'OK'")] {
@@ -273,7 +248,36 @@ async fn no_fault_ends_a_quarantine() {
 
 #[cfg(feature = "stress")]
 mod long {
+    use std::time::{Duration, Instant};
+
+    use tasklock_tests::soon;
+
     use super::*;
+    use crate::quarantine::assert_names;
+
+    const TRANSIENT: [Action; 3] = [BUSY, LOADING, Action::Close];
+
+    /// The parts of the error for a failed check.
+    const NAMES_THE_CHECK: [&str; 2] = ["the check for a quarantine", "`quarantine=0`"];
+
+    async fn always_transient(command: Command, faults: &[Action]) {
+        let cell = Cell::start(command).await;
+        for fault in faults {
+            let lock = connect_with_lasting_fault(&cell, fault).await;
+            let wait = lock.key("job").patience(Duration::from_secs(2));
+            assert_names(&soon("the waiter gives up", wait.acquire()).await.unwrap_err(), NAMES_THE_CHECK);
+            assert_names(&lock.acquire_if_free("other").await.unwrap_err(), NAMES_THE_CHECK);
+
+            let spared = usize::from(command == Command::Slots);
+            cell.inject(fault, move |call| call >= spared);
+            let unprotected = cell.connect("0").await.unwrap();
+            soon("a lock without the check", unprotected.synchronized("free", async {})).await.unwrap();
+
+            cell.heal();
+            soon("a lock after the fault", lock.synchronized("free", async {})).await.unwrap();
+            lock.shutdown().await;
+        }
+    }
 
     for_commands! { one_fault_hides_no_restart(command) {
         once(command, &[&PERMANENT[..], &TRANSIENT].concat()).await;

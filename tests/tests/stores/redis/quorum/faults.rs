@@ -21,17 +21,8 @@ use tasklock::{
     redis,
     testing::{poll_times, until_quiet},
 };
-use tasklock_tests::{
-    connected, eventually,
-    script::QUORUM_SCRIPT,
-    servers::{Proxy, RedisQuorum},
-    soon,
-    wait_queue::got,
-};
-use tokio::{
-    runtime::Handle,
-    task::{JoinHandle, JoinSet},
-};
+use tasklock_tests::{connected, eventually, script::QUORUM_SCRIPT, servers::RedisQuorum, soon, wait_queue::got};
+use tokio::task::JoinHandle;
 
 pub(super) const LONG: Duration = Duration::from_secs(7200);
 
@@ -320,6 +311,9 @@ async fn one_holder_at_a_time_through_restarts() {
 
 #[cfg(feature = "stress")]
 mod load {
+    use tasklock_tests::servers::Proxy;
+    use tokio::{runtime::Handle, task::JoinSet};
+
     use super::*;
 
     /// The number of pending requests to a slow node is limited. Nobody waits for its replies, so they could pile up.

@@ -11,7 +11,7 @@ use tasklock::{
     },
     redis::Value,
 };
-use tasklock_tests::servers::{PATIENT, RedisCluster, RedisPair, RedisServer, Server};
+use tasklock_tests::servers::{PATIENT, RedisPair, RedisServer, Server};
 
 use super::{assert_unknown, url};
 use crate::cluster::slots::request;
@@ -164,7 +164,7 @@ async fn without_the_setting_no_call_waits_and_no_read_writes() {
 
 #[cfg(feature = "stress")]
 mod long {
-    use tasklock_tests::{eventually, shared::suites::run_all};
+    use tasklock_tests::{eventually, servers::RedisCluster, shared::suites::run_all};
 
     use super::*;
 

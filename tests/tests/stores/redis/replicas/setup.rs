@@ -4,9 +4,8 @@ use std::assert_matches;
 
 use tasklock::{QuorumConfig, RedisConfig, connect, redis::Value};
 use tasklock_tests::{
-    Scene, Shell,
+    Shell,
     servers::{PATIENT, RedisCluster, RedisPair, RedisServer, Server as _},
-    shared::permissions::use_every_feature,
     status, text,
 };
 
@@ -78,7 +77,7 @@ async fn doctor_mentions_the_setting_and_reports_what_it_lacks() {
 mod long {
     use std::time::Duration;
 
-    use tasklock_tests::servers::Proxy;
+    use tasklock_tests::{Scene, servers::Proxy, shared::permissions::use_every_feature};
 
     use super::*;
 
