@@ -91,7 +91,7 @@ struct Books {
 #[derive(Default)]
 struct Account {
     balance: u64,
-    min_holds_end: Option<Instant>,
+    cancelled_at: Option<Instant>,
 }
 
 /// One client, with all its retries.
@@ -254,8 +254,7 @@ impl Client {
     async fn update(&self, name: Option<String>, length: Duration) {
         let read = self.books(|books| {
             let account = books.accounts.entry(name.clone()).or_default();
-            books.figures.early_starts +=
-                u64::from(account.min_holds_end.is_some_and(|cut| cut.elapsed() < LOCK_DELAY));
+            books.figures.early_starts += u64::from(account.cancelled_at.is_some_and(|cut| cut.elapsed() < LOCK_DELAY));
             account.balance
         });
         let commit = tokio::spawn({
@@ -270,7 +269,7 @@ impl Client {
             }
         });
         let is_cut = OnDrop(|| {
-            self.books(|books| books.accounts.entry(name.clone()).or_default().min_holds_end = Some(Instant::now()));
+            self.books(|books| books.accounts.entry(name.clone()).or_default().cancelled_at = Some(Instant::now()));
         });
         commit.await.unwrap();
         std::mem::forget(is_cut);
