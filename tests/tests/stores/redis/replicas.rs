@@ -5,7 +5,6 @@ mod failover;
 mod maintenance;
 mod outages;
 mod setup;
-#[cfg(feature = "stress")]
 mod sweep;
 mod tickets;
 
