@@ -255,7 +255,7 @@ impl OnceKey {
             let (rules, delay) = self.checked()?;
             if self.nearness == Nearness::Now {
                 let limit = "each caller would have its own tick, and run the job: pass a period, such as \
-                             `Duration::from_secs(3600)`, or the time in the schedule";
+                             `Duration::from_hours(1)`, or the time in the schedule";
                 return Err(LockError::from(InvalidOption::new("due", format_args!("the current time"), limit)).into());
             }
             if self.nearness == Nearness::Near {
