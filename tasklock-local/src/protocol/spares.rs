@@ -51,12 +51,9 @@ impl SpareFiles {
             }
         }
         loop {
-            let mut file = LockFile::create_new(directory.random_path("lease"))?;
-            // Another process may have locked the new file first, to remove it like the files of killed processes.
-            if file.try_lock_exclusive()? {
+            if let Some(file) = lock_new_file(LockFile::create_new(directory.random_path("lease"))?)? {
                 return Ok(file);
             }
-            file.remove();
         }
     }
 
@@ -88,5 +85,32 @@ impl SpareFiles {
 impl Drop for SpareFiles {
     fn drop(&mut self) {
         self.remove_all();
+    }
+}
+
+/// Locks a file that this process has just created. Until then it looks like the file of a killed process, so the sweep
+/// of another process may be removing it, or may have done so. The result is then `None`.
+fn lock_new_file(mut file: LockFile) -> Result<Option<LockFile>, LocalError> {
+    if file.try_lock_exclusive()? && file.is_at(file.path())? {
+        return Ok(Some(file));
+    }
+    file.remove();
+    Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{env, fs, process};
+
+    use super::*;
+
+    /// No link can be made to such a file, so a reader would be missing from lists, and a permit would fail.
+    #[test]
+    fn a_new_file_that_a_sweep_has_removed_is_not_used() {
+        let path = env::temp_dir().join(format!("tasklock-swept-{}.lease", process::id()));
+        let file = LockFile::create_new(path.clone()).unwrap();
+        fs::remove_file(&path).unwrap();
+        assert!(lock_new_file(file).unwrap().is_none());
+        lock_new_file(LockFile::create_new(path).unwrap()).unwrap().unwrap().remove();
     }
 }
