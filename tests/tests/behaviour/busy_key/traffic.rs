@@ -8,6 +8,7 @@ use std::{
 };
 
 use tasklock::{
+    __private::seed_this_thread,
     Fairness, Lease, LockError, Locker, MemoryLock,
     backend::{AsyncLock, Capabilities},
 };
@@ -139,6 +140,7 @@ impl Figures {
 
 impl Service {
     pub(super) async fn start(traffic: &Traffic) -> Self {
+        seed_this_thread(traffic.seed);
         let store = MemoryLock::new();
         let locker = |_| {
             let builder = match traffic.hand_off {
