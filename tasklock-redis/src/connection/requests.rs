@@ -65,7 +65,6 @@ impl Requests {
             if last_reply <= since {
                 return Err(io::Error::from(io::ErrorKind::TimedOut).into());
             }
-            limit.congested.notify_waiters();
             since = last_reply;
         }
     }
@@ -78,8 +77,14 @@ impl Requests {
         matches!(echo, Ok(Ok(echo)) if echo == message)
     }
 
-    /// Waits until the connection is *congested*: it keeps answering, but a request has waited for longer than the timeout.
-    /// That request keeps waiting for its reply.
+    /// Notes how long a batch has waited for its answer. Beyond the timeout, the connection is *congested*.
+    pub(crate) fn note_wait(&self, wait: Duration) {
+        if let Some(limit) = self.limit.as_ref().filter(|limit| wait > limit.timeout) {
+            limit.congested.notify_waiters();
+        }
+    }
+
+    /// Waits until the connection is [congested](Self::note_wait).
     pub(crate) async fn until_congested(&self) {
         match &self.limit {
             Some(limit) => limit.congested.notified().await,

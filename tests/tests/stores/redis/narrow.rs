@@ -3,6 +3,7 @@
 #[cfg(feature = "stress")]
 mod long {
     use std::{
+        iter::repeat_n,
         sync::{
             Arc,
             atomic::{AtomicUsize, Ordering::SeqCst},
@@ -11,8 +12,11 @@ mod long {
     };
 
     use futures_util::future::try_join_all;
-    use tasklock::connect;
-    use tasklock_tests::servers::{Proxy, RedisServer};
+    use tasklock::{Locker, connect, redis::Value};
+    use tasklock_tests::{
+        eventually, logged,
+        servers::{Proxy, RedisServer, RedisSettings},
+    };
     use tokio::{
         io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
         sync::Mutex,
@@ -54,10 +58,8 @@ mod long {
         }
     }
 
-    /// Holds 20 locks, waits for 60 others, and lets `tasks` tasks keep taking locks of their own.
-    async fn run(narrow: Narrow, tasks: usize) -> Outcome {
-        let server = RedisServer::start();
-        // The connections with a lower number are narrow.
+    /// Returns a proxy and a number. The connections with a lower number are narrow.
+    async fn narrowing_proxy(server: &RedisServer) -> (Proxy, Arc<AtomicUsize>) {
         let first_wide = Arc::new(AtomicUsize::new(0));
         let (limit, numbers) = (first_wide.clone(), AtomicUsize::new(0));
         let link = Arc::new(Mutex::new(()));
@@ -73,6 +75,13 @@ mod long {
             }
         })
         .await;
+        (proxy, first_wide)
+    }
+
+    /// Holds 20 locks, waits for 60 others, and lets `tasks` tasks keep taking locks of their own.
+    async fn run(narrow: Narrow, tasks: usize) -> Outcome {
+        let server = RedisServer::start();
+        let (proxy, first_wide) = narrowing_proxy(&server).await;
         let lock = connect(format!("redis://127.0.0.1:{}", proxy.port())).await.unwrap();
         let guards = try_join_all((0..20).map(|number| lock.acquire(format!("held={number}")))).await.unwrap();
         lock.synchronized("warm-up", async {}).await.unwrap();
@@ -123,6 +132,37 @@ mod long {
     async fn a_narrow_connection_is_replaced_in_an_overload() {
         let outcome = run(Narrow::PresentConnections, 1000).await;
         assert!(outcome.new_connections > 0 && outcome.successes > 2000 && outcome.lost_leases == 0, "{outcome:?}");
+    }
+
+    #[tokio::test]
+    async fn a_replacement_that_leads_to_another_master_repeats_the_last_releases() {
+        let (log, _gathering) = logged();
+        let with = |arguments: &str| {
+            let arguments = arguments.split(' ').map(str::to_owned).collect();
+            RedisServer::with(RedisSettings { arguments, ..RedisSettings::default() })
+        };
+        let address = |port| format!("redis://127.0.0.1:{port}?quarantine=0&timeout=8s");
+        let master = with("--repl-diskless-sync-delay 0");
+        let replica = with(&format!("--replicaof 127.0.0.1 {}", master.port()));
+        let (proxy, first_wide) = narrowing_proxy(&master).await;
+        let lock = connect(address(proxy.port())).await.unwrap();
+        let guard = lock.key("released").ttl(Duration::from_secs(600)).acquire().await.unwrap();
+        let _: Value = master.ask(&["SET", "last", "1"]).await;
+        eventually("the replica has the lock", async || replica.try_ask::<u64>(&["GET", "last"]).await.is_ok()).await;
+        let _: Value = replica.ask(&["REPLICAOF", "NO", "ONE"]).await;
+        guard.release().await.unwrap();
+        let other = connect(address(replica.port())).await.unwrap();
+        assert!(other.try_acquire("released").await.unwrap_err().is_contended());
+
+        let _held = lock.acquire("held").await.unwrap();
+        proxy.lead_to(replica.port());
+        first_wide.store(proxy.accepted(), SeqCst);
+        // All their replies take longer than the timeout, but those of one batch do not.
+        let inspect = |lock: Locker| async move { lock.inspect("held").await };
+        let _calls: JoinSet<_> = repeat_n(lock.clone(), 256).map(inspect).collect();
+        eventually("the connection is replaced", async || log.count("replaced a connection") == 1).await;
+        eventually("the lock is free", async || other.try_acquire("released").await.is_ok()).await;
+        assert_eq!(log.count("connection lost"), 0);
     }
 
     #[tokio::test]
