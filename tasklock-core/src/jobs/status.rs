@@ -361,7 +361,7 @@ mod tests {
             (0..12).for_each(|run| status.begin(&Start { run: u64::MAX - run, ..start.clone() }, None));
             let text = Status { progress, ..status }.to_string();
             check_value(&text).unwrap();
-            // Windows has no such late times, so its past runs are shorter, and one more fits.
+            // Windows stores these extreme times as 0, so each past run is shorter, and one more fits.
             let beside_expression = if cfg!(windows) { 3 } else { 2 };
             let past_runs = if length == MAX_EXPRESSION { beside_expression } else { 10 };
             assert_eq!(Status::read(&text).past.iter().count(), past_runs);
