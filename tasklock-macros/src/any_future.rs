@@ -64,7 +64,7 @@ impl Expansion {
         let take = self.take_lock(&self.terms());
         let lease = self.lease();
         let edge = self.return_edge(Some(returns));
-        let captures = &self.carried.in_body;
+        let captures = &self.captures.in_body;
         let block = quote_spanned!(self.braces=> { #edge #captures #body });
         let first = quote! {
             #take

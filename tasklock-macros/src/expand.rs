@@ -15,15 +15,13 @@ use syn::ext::IdentExt;
 use syn::{LitStr, Type};
 
 use crate::attr::Args;
-use crate::carried::carry;
 use crate::ctxt::Ctxt;
-use crate::dropped::{Surroundings, capture};
 use crate::function::{Function, Kind};
 use crate::key::Key;
 use crate::locked::{Answer, Expansion};
 use crate::names::Names;
 use crate::suspicious::Attribute;
-use crate::{moved, vague};
+use crate::{moved, parameters, vague};
 
 /// Returns the function with its lock, or the original function with all errors.
 pub(crate) fn synchronized(args: TokenStream, item: TokenStream) -> TokenStream {
@@ -56,12 +54,8 @@ fn try_synchronized(args: TokenStream, item: TokenStream) -> syn::Result<TokenSt
     cx.finish()?;
     let probe =
         Attribute { args: &args, keys: &keys, all: all.as_deref().unwrap_or_default(), names: &names }.check()?;
-    let around = Surroundings::new(&function, &args, keys.iter().chain(all.iter().flatten()), &probe);
-    let carried = if args.detach.is_given() {
-        carry(&mut function, &args, |name, body| around.warning_if_unused(name, body))
-    } else {
-        capture(&mut function, &around)
-    };
+    let key_values: Vec<_> = keys.iter().chain(all.iter().flatten()).flat_map(Key::values).collect();
+    let captures = parameters::capture(&mut function, &args, &key_values);
     let expansion = Expansion {
         krate: args.krate(),
         lock: Ident::new("__tasklock_lock", Span::mixed_site()),
@@ -71,7 +65,7 @@ fn try_synchronized(args: TokenStream, item: TokenStream) -> syn::Result<TokenSt
         all,
         answer,
         names,
-        carried,
+        captures,
         braces: function.braces,
     };
     Ok(with_lock(&expansion, function, &probe))

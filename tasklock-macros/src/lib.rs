@@ -7,10 +7,8 @@
 
 mod any_future;
 mod attr;
-mod carried;
 mod ctxt;
 mod derive;
-mod dropped;
 mod early;
 mod exits;
 mod expand;
@@ -19,6 +17,7 @@ mod key;
 mod locked;
 mod moved;
 mod names;
+mod parameters;
 mod probe;
 mod roles;
 mod suspicious;

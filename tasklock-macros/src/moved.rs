@@ -75,42 +75,11 @@ pub(crate) fn borrowed<'a>(sig: &'a Signature, body: &Block) -> Vec<(Ident, &'a 
     sig.inputs.iter().filter_map(used_name).collect()
 }
 
-/// Generates statements that move whole parameters into a detached body. A closure would take only the fields that it
-/// uses, and leave a permit or a guard to the caller.
-///
-/// `others` are additional capture statements, each with the number of named parameters before the parameter that it
-/// captures.
-pub(crate) fn whole(names: &Names, body: &Group, others: &[(usize, TokenStream)]) -> TokenStream {
-    let Ok(body) = syn::parse2(body.to_token_stream()) else { return TokenStream::new() };
-    let capture = |name: &Ident| is_taken_whole(name, names, &body).then(|| capture_of(name, names));
-    let mut captures = others.to_vec();
-    captures.extend(names.params.iter().enumerate().filter_map(|(index, name)| Some((index, capture(name)?))));
-    captures.sort_by_key(|(position, _)| *position);
-    // A future drops its captures in the order of their first use, and a function drops its last parameter first.
-    let parameters = captures.into_iter().rev().map(|(_, statement)| statement);
-    let receiver = names.receiver.and_then(|span| capture(&Ident::new("self", span)));
-    parameters.chain(receiver).collect()
-}
-
-fn capture_of(name: &Ident, names: &Names) -> TokenStream {
-    let of_name = names.conditions.iter().filter(|(other, _)| other == name);
-    let conditional: TokenStream = of_name.map(|(_, condition)| quote!(#condition let _ = &#name;)).collect();
-    if conditional.is_empty() { quote!(let _ = &#name;) } else { conditional }
-}
-
-/// Whether a detached body uses this parameter, or its name shows that it is a guard, such as `_permit`.
-pub(crate) fn is_taken_whole(name: &Ident, names: &Names, body: &Block) -> bool {
-    let borrows = names.declared.iter().any(|(known, ty)| known == name && ty.references > 0);
-    // `#[async_trait]` gives a pattern the name `__arg0`, and takes that variable apart.
-    let is_guard = name.to_string().strip_prefix('_').is_some_and(|rest| !rest.starts_with('_'));
-    is_used(name, body) || is_guard && !borrows
-}
-
-/// Whether the body declares a variable with this name.
-pub(crate) fn is_shadowed(name: &Ident, body: &Block) -> bool {
-    let mut uses = Uses::of(name);
-    uses.visit_block(body);
-    uses.hidden
+/// Whether the expression uses a variable with this name. A field, a module or a label in a macro does not count.
+pub(crate) fn is_named_in(name: &Ident, expr: &Expr) -> bool {
+    let mut uses = Uses { counts_fields: true, ..Uses::of(name) };
+    uses.visit_expr(expr);
+    uses.used.is_some()
 }
 
 /// Whether the body uses the parameter or one of its fields, and does not shadow it.

@@ -1,6 +1,6 @@
 //! Support for the code that `#[synchronized]` generates, in addition to the public API.
 
-use std::{fmt, marker::PhantomData, ops::Deref, pin::Pin, sync::Arc};
+use std::{fmt, ops::Deref, pin::Pin, sync::Arc};
 
 use tokio::sync::SetOnce;
 
@@ -174,47 +174,6 @@ impl<'a, T: ?Sized> NoPointer<'a, T> {
     #[must_use]
     pub fn target(&self) -> &'a T {
         self.0
-    }
-}
-
-/// Decides by its type `T` whether a parameter moves into a detached body.
-///
-/// If the bounds of `Probe::carry` do not hold, method resolution falls back to the `carry` of [`Unsendable`]. `Names`
-/// are the parts of the type that may be generic parameters.
-#[derive(Debug)]
-pub struct Probe<T, Names>(PhantomData<fn(T, Names)>);
-
-impl<T, Names> Probe<T, Names> {
-    /// Creates a probe for the type of the argument.
-    pub fn of(_: &T) -> Self {
-        Probe(PhantomData)
-    }
-}
-
-impl<T: Send, Names: Unpin> Probe<T, Names> {
-    /// Boxes the value, so that the body captures all of it: a closure that uses any field of a box captures the whole
-    /// box.
-    pub fn carry<V>(&self, value: V) -> Box<V> {
-        Box::new(value)
-    }
-}
-
-impl<T, Names> Deref for Probe<T, Names> {
-    type Target = Unsendable;
-
-    fn deref(&self) -> &Unsendable {
-        &Unsendable
-    }
-}
-
-/// A parameter that stays with the caller, except for the fields that the body uses.
-#[derive(Debug)]
-pub struct Unsendable;
-
-impl Unsendable {
-    /// Returns the value itself.
-    pub fn carry<V>(&self, value: V) -> V {
-        value
     }
 }
 

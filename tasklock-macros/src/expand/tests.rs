@@ -182,17 +182,6 @@ fn an_owner_is_borrowed() {
     assert!(code.contains(".ttl(t),&(o.name))"), "{code}");
 }
 
-/// `#[utoipa::path]` rejects a pattern in parentheses, and would document a parameter that has a name.
-#[test]
-fn an_unknown_attribute_sees_an_unnamed_parameter_as_it_was_written() {
-    let has_wildcard = |attribute: &str| {
-        expand(r#"key = "job", detach"#, &format!("{attribute} async fn f(_: HeaderMap) {{}}"))
-            .contains("f(_:HeaderMap)")
-    };
-    assert!(has_wildcard(r#"#[utoipa::path(post, path = "/")]"#));
-    assert!(!has_wildcard("/// Text.\n#[allow(unused)] #[tracing::instrument] #[axum::debug_handler]"));
-}
-
 const MANY_NAMES: &str = "async fn f(&self, id: u8, team: u8, user: u8, request: u8, req: R, db: D, from: u8, to: u8, payer: u8, \
     payee: u8, from_account: u8, to_account: u8, from_date: u8, to_date: u8, follower: u8, followee: u8, team_id: u8, user_id: u8) {}";
 

@@ -3,6 +3,7 @@
 #![deny(warnings)]
 
 use std::{
+    io::{self, BufWriter, Write},
     pin::Pin,
     rc::Rc,
     sync::{Arc, Mutex},
@@ -52,10 +53,6 @@ struct Report {
 impl Report {
     fn name(&self) -> String {
         format!("report={}", self.id)
-    }
-
-    fn into_name(self) -> String {
-        self.name()
     }
 }
 
@@ -108,8 +105,7 @@ async fn an_async_function_drops_each_kind_of_parameter_under_its_lock() {
     locked(call!(drops, Report::locked)).await.unwrap();
     assert_eq!(drops.take(), usual);
     locked(call!(drops, Report::detached)).await.unwrap();
-    // A detached body drops a shadowed parameter last if it uses one of its fields.
-    assert_eq!(drops.take(), usual.replace('G', "") + "G");
+    assert_eq!(drops.take(), usual);
 }
 
 #[test]
@@ -134,6 +130,7 @@ async fn a_trait_method_drops_its_parameters_under_its_lock() {
     trait Boxed {
         async fn plain(self, first: Noted, second: Noted, third: Report) -> Done;
         async fn locked(self, first: Noted, second: Noted, third: Report) -> Done;
+        async fn detached(self, first: Noted, second: Noted, third: Report) -> Done;
     }
     #[async_trait]
     impl Boxed for Report {
@@ -142,6 +139,10 @@ async fn a_trait_method_drops_its_parameters_under_its_lock() {
         }
         #[synchronized("report={self.id}")]
         async fn locked(self, _: Noted, _guard: Noted, third: Report) -> Done {
+            Ok(self.rows + third.rows)
+        }
+        #[synchronized("report={self.id}", detach)]
+        async fn detached(self, _: Noted, _guard: Noted, third: Report) -> Done {
             Ok(self.rows + third.rows)
         }
     }
@@ -159,6 +160,8 @@ async fn a_trait_method_drops_its_parameters_under_its_lock() {
     Boxed::plain(drops.report('a'), drops.noted('b'), drops.noted('c'), drops.report('d')).await.unwrap();
     let usual = drops.take().to_uppercase();
     locked(Boxed::locked(drops.report('a'), drops.noted('b'), drops.noted('c'), drops.report('d'))).await.unwrap();
+    assert_eq!(drops.take(), usual);
+    locked(Boxed::detached(drops.report('a'), drops.noted('b'), drops.noted('c'), drops.report('d'))).await.unwrap();
     assert_eq!(drops.take(), usual);
     locked(drops.report('a').finish(drops.noted('b'))).await.unwrap();
     assert_eq!(drops.take(), "BA");
@@ -186,6 +189,77 @@ async fn a_parameter_that_options_only_read_is_dropped_under_the_lock() {
     assert_eq!(drops.take(), "ABC");
 }
 
+#[tokio::test]
+async fn a_writer_flushes_under_the_lock_if_an_option_calls_a_method_of_another_field() {
+    /// Notes a `w` for each write.
+    struct File(Drops);
+    impl Write for File {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            drop(self.0.noted('w'));
+            Ok(bytes.len())
+        }
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+    struct Config(Duration);
+    impl Config {
+        fn ttl(&self) -> Duration {
+            self.0
+        }
+    }
+    struct Export {
+        config: Config,
+        rows: u8,
+        out: BufWriter<File>,
+    }
+    impl Export {
+        #[synchronized(key = "export", ttl = self.config.ttl())]
+        async fn finish(self) -> Done {
+            Ok(self.rows)
+        }
+    }
+    let drops = Drops::default();
+    let out = BufWriter::new(File(drops.clone()));
+    let mut export = Export { config: Config(Duration::from_secs(9)), rows: 1, out };
+    export.out.write_all(b"row").unwrap();
+    locked(export.finish()).await.unwrap();
+    assert_eq!(drops.take(), "W");
+}
+
+#[tokio::test]
+async fn an_option_that_is_a_parameter_or_a_field_consumes_nothing() {
+    struct App {
+        locker: Locker,
+        name: String,
+        _out: Noted,
+    }
+    #[synchronized(key = name)]
+    async fn text(name: String) -> Done {
+        Ok(1)
+    }
+    #[synchronized(key = app.name, lock = app.locker, reentrant = owner)]
+    async fn fields(app: App, owner: Report) -> Done {
+        Ok(1)
+    }
+    #[synchronized(key = app.name, lock = app.locker, reentrant = owner, detach)]
+    async fn detached(app: App, owner: Report) -> Done {
+        Ok(1)
+    }
+    // The body does not take a `String`, so an option may consume it.
+    #[synchronized(key = name.into_boxed_str().into_string())]
+    async fn consumed(name: String) -> Done {
+        Ok(1)
+    }
+    let drops = Drops::default();
+    let app = || App { locker: Locker::new(MemoryLock::new()).unwrap(), name: "job".into(), _out: drops.noted('a') };
+    locked(text("job".into())).await.unwrap();
+    locked(consumed("job".into())).await.unwrap();
+    fields(app(), drops.report('b')).await.unwrap();
+    detached(app(), drops.report('b')).await.unwrap();
+    assert_eq!(drops.take(), "BABA");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_body_drops_its_parameters_under_the_lock() {
     #[synchronized(key = "job")]
@@ -198,54 +272,45 @@ async fn a_cancelled_body_drops_its_parameters_under_the_lock() {
 }
 
 #[tokio::test]
-async fn a_parameter_that_cannot_move_into_the_body_stays_outside() {
+async fn only_a_parameter_that_on_error_names_stays_outside() {
     #[synchronized(key = "job", on_error = |_| Ok(report.name().len() as u8))]
     async fn for_the_error(report: Report, _guard: Noted) -> Done {
         Ok(report.rows)
     }
-    #[synchronized(key = report.into_name())]
-    async fn consumed(report: Report, _guard: Noted) -> Done {
-        Ok(1)
-    }
-    #[synchronized(key = format!("job={}", String::from(pair.0)))]
-    async fn partly_consumed(pair: (Box<str>, Noted), #[expect(unused_variables)] unused: Noted) -> Done {
-        Ok(1)
+    #[synchronized(key = "job", on_error = |error| {
+        tracing::warn!(report = report_id, "{report_id}: {error}");
+        Err(error)
+    })]
+    async fn similar_names(report: Report, report_id: u8) -> Done {
+        Ok(report.rows)
     }
     let drops = Drops::default();
     locked(for_the_error(drops.report('a'), drops.noted('b'))).await.unwrap();
     assert_eq!(drops.take(), "Ba");
-    locked(consumed(drops.report('a'), drops.noted('b'))).await.unwrap();
-    assert_eq!(drops.take(), "aB");
-    locked(partly_consumed(("report".into(), drops.noted('a')), drops.noted('b'))).await.unwrap();
-    assert_eq!(drops.take(), "Ba");
+    locked(similar_names(drops.report('a'), 7)).await.unwrap();
+    assert_eq!(drops.take(), "A");
 }
 
 #[tokio::test]
-async fn a_capture_causes_no_error_and_no_warning() {
-    struct Limit(u64);
-    impl From<Limit> for Duration {
-        fn from(limit: Limit) -> Self {
-            Duration::from_secs(limit.0)
-        }
-    }
+async fn a_capture_causes_no_warning() {
     type Width = usize;
-    #[synchronized(key = "job", wait = wait, ttl = Duration::from(limits.0))]
-    async fn converts(wait: impl Into<tasklock::Wait>, limits: (Limit, u8), width: Width) -> Done {
+    #[synchronized(key = "job")]
+    async fn formats(width: Width) -> Done {
         Ok(format!("{:width$}", 1).len() as u8)
     }
-    #[synchronized(key = format!("job={}", maybe.0.is_none_or(|limit| limit.0 > 1)))]
+    #[synchronized(key = "job")]
     #[expect(unused_variables)]
     #[tracing_attributes::instrument(skip_all)]
-    async fn consumes(maybe: (Option<Limit>, u8), unused: Limit) -> Done {
+    async fn instrumented(unused: Width) -> Done {
         Ok(1)
     }
     #[synchronized(key = "job")]
-    async fn expects(#[cfg_attr(test, expect(unused_variables))] unused: Limit) -> Done {
+    async fn expects(#[cfg_attr(test, expect(unused_variables))] unused: Width) -> Done {
         Ok(1)
     }
-    assert_eq!(locked(converts(Duration::from_secs(1), (Limit(9), 0), 3)).await.unwrap(), 3);
-    locked(consumes((None, 0), Limit(9))).await.unwrap();
-    locked(expects(Limit(9))).await.unwrap();
+    assert_eq!(locked(formats(3)).await.unwrap(), 3);
+    locked(instrumented(3)).await.unwrap();
+    locked(expects(3)).await.unwrap();
 }
 
 #[tokio::test]
