@@ -319,7 +319,7 @@ mod tests {
         );
         assert_eq!(
             kind("fn f(&self) -> BoxFuture<'_, u8> { let x = 1; ::std::boxed::Box::pin(async move { x }) }"),
-            "boxed u8",
+            "boxed ?",
         );
         assert_eq!(kind("fn f() -> impl Future<Output = u8> + Send { async move { 1 } }"), "bare u8",);
         assert_eq!(kind("fn f() -> Alias { Box::pin(async move { 1 }) }"), "boxed ?");

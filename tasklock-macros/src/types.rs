@@ -88,7 +88,9 @@ pub(crate) fn erase_impl_trait(ty: &Type) -> Type {
     ty
 }
 
-/// Extracts `T` from a type that contains `Future<Output = T>` or `BoxFuture<'_, T>`.
+/// Extracts `T` from `impl Future<Output = T>` or `Pin<Box<dyn Future<Output = T>>>`.
+///
+/// The arguments of an alias say nothing about its output: a crate's own `BoxFuture<'_, T>` may yield a `Result<T, E>`.
 pub(crate) fn future_output(ty: &Type) -> Option<Type> {
     #[derive(Default)]
     struct Find(Option<Type>);
@@ -100,14 +102,9 @@ pub(crate) fn future_output(ty: &Type) -> Option<Type> {
         }
 
         fn visit_type_path(&mut self, ty: &TypePath) {
-            let last = ty.path.segments.last();
-            if let Some(last) = last.filter(|s| s.ident.to_string().ends_with("BoxFuture"))
-                && let PathArguments::AngleBracketed(arguments) = &last.arguments
-                && let Some(GenericArgument::Type(output)) = arguments.args.last()
-            {
-                self.0.get_or_insert_with(|| output.clone());
+            if ty.path.segments.last().is_some_and(|last| last.ident == "Pin" || last.ident == "Box") {
+                visit::visit_type_path(self, ty);
             }
-            visit::visit_type_path(self, ty);
         }
     }
     let mut find = Find::default();

@@ -348,6 +348,32 @@ async fn boxed_futures_by_hand() {
     assert!(with_locker(written(0)).await.is_err());
 }
 
+#[tokio::test]
+async fn the_argument_of_an_alias_need_not_be_its_output() {
+    type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, LockError>> + Send + 'a>>;
+
+    #[synchronized("job")]
+    fn with_block(job: &u8) -> BoxFuture<'_, String> {
+        Box::pin(async move { Ok(held()) })
+    }
+    #[synchronized("job")]
+    fn forwarding(job: &u8) -> BoxFuture<'_, String> {
+        with_block(job)
+    }
+    #[synchronized("job")]
+    fn unit(job: u8) -> BoxFuture<'static, ()> {
+        Box::pin(async move { Ok(()) })
+    }
+    #[synchronized("job")]
+    fn nested(job: u8) -> BoxFuture<'static, Pin<Box<dyn Future<Output = u8> + Send>>> {
+        Box::pin(async move { Ok(Box::pin(async move { job }) as _) })
+    }
+    assert_eq!(with_locker(with_block(&1)).await.unwrap(), "job=1");
+    assert_eq!(with_locker(forwarding(&2)).await.unwrap(), "job=2");
+    assert_matches!(unit(3).await, Err(LockError::NoLocker));
+    assert_eq!(with_locker(nested(4)).await.unwrap().await, 4);
+}
+
 mod instrumented {
     use super::*;
 
