@@ -189,6 +189,12 @@ impl Peer {
             ["status", key] => crate::jobs::status(&lock, key).await?,
             #[cfg(feature = "release-3")]
             ["shards", key, ttl] => crate::jobs::own_shards(&lock, key, Duration::from_secs(ttl.parse()?)).await?,
+            #[cfg(feature = "release-14")]
+            ["pause", key, note] => lock.job(key).pause(note).await.map(|_| "paused")?.into(),
+            #[cfg(feature = "release-14")]
+            ["unpause", key] => lock.job(key).unpause().await?.to_string(),
+            #[cfg(feature = "release-14")]
+            ["past", key] => crate::jobs::pauses_and_past_runs(&lock, key).await?,
             #[cfg(feature = "release-6")]
             ["park", key] => {
                 let ticket = tasklock::Ticket::new(Duration::from_secs(3600))?;

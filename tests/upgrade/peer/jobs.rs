@@ -35,6 +35,17 @@ pub(crate) async fn status(lock: &Locker, key: &str) -> Result<String, Failure> 
     Ok(status.schedule.map_or("none".into(), |schedule| format!("{} {}", schedule.expression, schedule.zone)))
 }
 
+/// Returns the note of the present pause, whether a pause has ended, and `TICK:OUTCOME` for each past run.
+#[cfg(feature = "release-14")]
+pub(crate) async fn pauses_and_past_runs(lock: &Locker, key: &str) -> Result<String, Failure> {
+    let status = lock.job(key).status().await?.ok_or("no status")?;
+    let mut text = format!("{:?} {}", status.pause.map(|pause| pause.note), status.unpaused.is_some());
+    for run in status.runs {
+        text += &format!(" {}:{:?}", run.tick.duration_since(UNIX_EPOCH)?.as_secs(), run.outcome.ok_or("no end")?);
+    }
+    Ok(text)
+}
+
 /// Returns the lower one of the two fencing tokens.
 pub(crate) async fn own_shards(lock: &Locker, key: &str, ttl: Duration) -> Result<String, Failure> {
     let shards = lock.shards(key, 2).ttl(ttl);

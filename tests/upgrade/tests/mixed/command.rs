@@ -41,23 +41,18 @@ async fn old_and_new_commands_share_a_job() {
     }
 }
 
-/// The release reads a status with past runs. It ignores a pause, and the present command says so.
 #[tokio::test]
-async fn the_old_command_leaves_a_pause_and_is_noticed() {
+async fn old_and_new_commands_obey_each_others_pauses() {
     let (new, old) = (&built("tasklock"), &Version::released_command());
-    let shell = Shell::of_files();
-    let once = async |program, day: u8| {
-        tasklock(&shell, program, &format!("once job --cron 0\t0\t{day}\t1\t* -- echo ran")).await.1
-    };
-    assert_eq!([once(new, 1).await, once(old, 1).await], ["ran\n", ""]);
-    assert!(tasklock(&shell, new, "pause job --json").await.1.contains("\"may_be_ignored\":false"));
-    assert_eq!(tasklock(&shell, old, "jobs --check --max-delay 400d").await.0, 0);
-
-    assert_eq!([once(new, 2).await, once(old, 2).await, once(new, 3).await], ["", "ran\n", ""]);
-    let (status, line) = tasklock(&shell, new, "jobs --check --max-delay 400d").await;
-    assert!(status == 1 && line.contains("has run in its pause"), "{line}");
-    assert!(tasklock(&shell, new, "pause job --json").await.1.contains("\"may_be_ignored\":true"));
-    assert_eq!(tasklock(&shell, new, "unpause job").await.0, 0);
+    for (operator, cron) in [(old, new), (new, old)] {
+        let shell = Shell::of_files();
+        let once = async || tasklock(&shell, cron, "once job --every 1d -- echo ran").await;
+        assert_eq!(tasklock(&shell, operator, "pause job --new").await.0, 0);
+        assert_eq!(once().await, (0, String::new()));
+        assert_eq!(tasklock(&shell, operator, "unpause job").await.0, 0);
+        assert_eq!(once().await, (0, "ran\n".to_owned()));
+        assert!(tasklock(&shell, operator, "jobs --runs").await.1.contains(": done on "));
+    }
 }
 
 #[tokio::test]

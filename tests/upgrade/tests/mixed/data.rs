@@ -105,6 +105,13 @@ impl Case {
             expect(&mut writer, "fail failing 4000", "failed").await;
             expect(&mut writer, "schedule zoned", "ran").await;
         }
+        if self.has_values(Since::Pauses) {
+            expect(&mut writer, "once paused 1000", "ran").await;
+            expect(&mut writer, "fail paused 2000", "failed").await;
+            expect(&mut writer, "pause paused first", "paused").await;
+            expect(&mut writer, "unpause paused", "true").await;
+            expect(&mut writer, "pause paused Zoë", "paused").await;
+        }
         if self.store.kind.has_tickets() && self.release.is(Since::Tickets) {
             let token = writer.take("parked").await;
             written.parked = Some((writer.ask("park parked").await, token));
@@ -193,6 +200,11 @@ impl Case {
                 expect(reader, &format!("once {job}"), "done").await;
             }
             expect(reader, "once report 4000", "ran").await;
+        }
+        if self.has_values(Since::Pauses) {
+            expect(reader, "past paused", r#"Some("Zoë") true 1000:Ok(()) 2000:Err(Error)"#).await;
+            expect(reader, "unpause paused", "true").await;
+            expect(reader, "once paused 3000", "ran").await;
         }
         if let Some((ticket, token)) = parked {
             expect(reader, "try write parked", "busy").await;

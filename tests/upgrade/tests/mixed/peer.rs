@@ -30,6 +30,8 @@ pub(crate) enum Since {
     /// Shards, the status of jobs, and all groups on DynamoDB and on files.
     Shards = 3,
     Tickets = 6,
+    /// The pauses and the past runs of jobs.
+    Pauses = 14,
 }
 
 impl Version {
