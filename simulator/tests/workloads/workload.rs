@@ -102,6 +102,8 @@ pub(crate) struct Workload {
     disturbance: Disturbance,
     /// The length of each half.
     half: f64,
+    /// For about this share of the timeout, a request works on after the release, still under its timeout.
+    afterwards: f64,
 }
 
 /// A source of calls through one locker.
@@ -130,6 +132,8 @@ pub(crate) enum Role {
 #[derive(Clone, Copy)]
 pub(crate) struct Call {
     pub(crate) hold: u64,
+    /// The time of work after the release.
+    pub(crate) afterwards: u64,
     pub(crate) wait: Option<u64>,
     /// When the caller drops the call.
     pub(crate) limit: Option<u64>,
@@ -205,6 +209,7 @@ impl Workload {
             traffic,
             disturbance,
             half: (1500.0 * gap).max(12.0 * timeout).max(20_000.0),
+            afterwards: pick(rng, &[0.0, 0.0, 0.0, 0.05, 0.15, 0.3, 0.5]),
         }
     }
 
@@ -277,7 +282,7 @@ impl Workload {
 
     pub(crate) fn call(&self, role: Role, rng: &mut Rng) -> Call {
         if let Role::Holder { hold } = role {
-            return Call { hold, wait: None, limit: None, disconnects: false };
+            return Call { hold, afterwards: 0, wait: None, limit: None, disconnects: false };
         }
         let hold = match self.holds {
             Holds::Constant => 1.0,
@@ -299,6 +304,7 @@ impl Workload {
         let leaves = leaves.filter(|leaves| limit.is_none_or(|limit| *leaves < limit));
         Call {
             hold: ((self.hold * hold).round() as u64).max(1),
+            afterwards: (self.timeout * self.afterwards * between(rng, 0.7, 1.3)) as u64,
             wait: self.wait.map(|factor| (self.timeout * factor) as u64),
             limit: leaves.or(limit),
             disconnects: leaves.is_some(),

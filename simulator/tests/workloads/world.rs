@@ -92,7 +92,14 @@ impl World {
             std::mem::forget(cancelled);
             self.note(Ledger::body_ends);
         };
-        let outcome = match timeout(call.limit.map_or(Duration::MAX, MS), self.locked(locker, call, body)).await {
+        let request = async {
+            self.locked(locker, call, body).await?;
+            if call.afterwards > 0 {
+                sleep(MS(call.afterwards)).await;
+            }
+            Ok::<_, LockError>(())
+        };
+        let outcome = match timeout(call.limit.map_or(Duration::MAX, MS), request).await {
             Ok(Ok(())) => Outcome::Success,
             Ok(Err(_)) => Outcome::Error,
             Err(_) => Outcome::Dropped,

@@ -45,6 +45,18 @@ fn only_a_waiter_near_the_timeout_is_passed_over() {
 }
 
 #[test]
+fn the_newest_waiter_goes_first() {
+    let mut process = Process::with_timeout_inferred();
+    let attempt = call(&process.acquire(11));
+    for task in [12, 13] {
+        process.now = process.now.after(S(3));
+        process.acquire(task);
+    }
+    process.now = process.now.after(S(1));
+    assert_eq!(granted_to(&process.answer(&attempt, grant(20))), Some(13));
+}
+
+#[test]
 fn a_timeout_needs_four_close_ages_or_eight_wide_ones() {
     let wide = [4, 8, 5, 7, 4, 8, 5, 7].map(S);
     for (ages, served) in [(&[TIMEOUT; 3][..], 11), (&wide[..7], 11), (&wide, 12), (&[1, 8, 8, 8].map(S), 11)] {

@@ -29,6 +29,8 @@ const LOCK_DELAY: Duration = Duration::from_millis(500);
 pub(super) struct Traffic {
     pub(super) arrivals: Arrivals,
     pub(super) timeout: Duration,
+    /// For this time, a request works on after the release, still under its timeout.
+    pub(super) afterwards: Duration,
     pub(super) retries: u32,
     pub(super) lockers: usize,
     pub(super) kind: Kind,
@@ -103,6 +105,7 @@ struct Client {
     kind: Kind,
     books: Arc<Mutex<Books>>,
     timeout: Duration,
+    afterwards: Duration,
     retries: u32,
 }
 
@@ -112,6 +115,7 @@ impl Traffic {
         Traffic {
             arrivals: Arrivals::Open(percent),
             timeout: MS(timeout_ms),
+            afterwards: Duration::ZERO,
             retries: 0,
             lockers: 1,
             kind: Kind::Exclusive,
@@ -208,6 +212,7 @@ impl Service {
             kind: traffic.kind,
             books: self.books.clone(),
             timeout: traffic.timeout,
+            afterwards: traffic.afterwards,
             retries: traffic.retries,
         }
     }
@@ -246,10 +251,14 @@ impl Client {
             self.update(lease.member().map(str::to_owned), length).await;
         };
         match self.kind {
-            Kind::Exclusive => self.locker.synchronized_with("account", body).await,
-            Kind::OnePermit => self.locker.semaphore("account", 1).synchronized_with(body).await,
-            Kind::Pool(_) => self.locker.pool("account").synchronized_with(body).await,
+            Kind::Exclusive => self.locker.synchronized_with("account", body).await?,
+            Kind::OnePermit => self.locker.semaphore("account", 1).synchronized_with(body).await?,
+            Kind::Pool(_) => self.locker.pool("account").synchronized_with(body).await?,
         }
+        if !self.afterwards.is_zero() {
+            sleep(self.afterwards).await;
+        }
+        Ok(())
     }
 
     /// Reads the balance, and sends a commit that lands after `length`, even if this future is dropped.
