@@ -35,15 +35,17 @@ pub use crate::{
     jobs::{
         job::Job,
         job_status::{FailureCause, JobFailure, JobPause, JobRun, JobSchedule, JobStart, JobStatus, PastRun},
-        leader::{Campaign, Leader, Leadership},
         once::{OnceKey, RetriedOnce},
         operator::PauseOutcome,
         run::Once,
-        shards::{Sharding, Shards, shard::Shard},
-        term::Term,
         tick::Tick,
+    },
+    leaders::{
+        leader::{Campaign, Leader, Leadership},
+        term::Term,
     },
     locker::guards::Guards,
     model::ending::ReleaseOutcome,
+    shards::{Sharding, Shards, shard::Shard},
     tickets::{parked::ParkedLock, resumed::ResumedGuard},
 };

@@ -1,4 +1,4 @@
-//! The events of jobs and leaders. Destructors emit the final events, so these are also reported after a cancellation
+//! The events of jobs. Destructors emit the final events, so these are also reported after a cancellation
 //! or a panic.
 
 use std::thread;
@@ -7,7 +7,6 @@ use super::warning::Warning;
 use crate::{
     driver::driver::Driver,
     kinds::keyed::KeyLock,
-    locker::lease::Lease,
     model::key::name::Key,
     report::{
         observer::Observed,
@@ -25,11 +24,11 @@ pub(super) fn report(lock: &KeyLock, warning: &Warning) {
     }
 }
 
-pub(super) fn log(lock: &KeyLock, text: String, is_problem: bool) {
+pub(crate) fn log(lock: &KeyLock, text: String, is_problem: bool) {
     send(lock, Report::Job { text, is_problem });
 }
 
-pub(super) fn warn_of(lock: &KeyLock, mistake: Mistake) {
+pub(crate) fn warn_of(lock: &KeyLock, mistake: Mistake) {
     send(lock, Report::Mistake(mistake));
 }
 
@@ -67,24 +66,5 @@ impl Drop for JobCall<'_> {
         let JobCall { driver, key, since, outcome } = *self;
         let outcome = outcome.unwrap_or(if thread::panicking() { JobOutcome::Failed } else { JobOutcome::Cancelled });
         driver.reporter().audience.observe(&Observed::JobEnded { key, took: driver.now().since(since), outcome });
-    }
-}
-
-/// Reports `TermStarted` when created, and `TermEnded` when dropped.
-pub(super) struct Leading<'a> {
-    driver: &'a Driver,
-    lease: &'a Lease,
-}
-
-impl<'a> Leading<'a> {
-    pub(super) fn start(driver: &'a Driver, lease: &'a Lease) -> Self {
-        driver.reporter().audience.observe(&Observed::TermStarted { key: lease.key(), token: lease.fencing_token() });
-        Leading { driver, lease }
-    }
-}
-
-impl Drop for Leading<'_> {
-    fn drop(&mut self) {
-        self.driver.reporter().audience.observe(&Observed::TermEnded { key: self.lease.key(), led: self.lease.held() });
     }
 }

@@ -1,14 +1,12 @@
-//! Jobs that run once, schedules, leaders and shards. They are built on locks and values, and users find them in
-//! `locks`.
+//! Jobs that run once, and schedules. They are built on locks and values, and users find them in `locks`.
 //!
 //! | file | content |
 //! |---|---|
-//! | `once`, `schedule`, `leader`, `shards` | what users call, with its options |
+//! | `once`, `schedule` | what users call, with its options |
 //! | `follower` | runs the ticks of a schedule in order |
 //! | `run` | one call of a job for one tick: lock, check, run, record |
 //! | `attempts` | calls the user's job, and retries it after a failure |
 //! | `retry_rule` | whether a call is retried after an outage or a permanent error |
-//! | `term` | the time in which a process leads, or owns a shard |
 //! | `ticks` | the record of the ticks that are done: the only value that decides whether a tick is done |
 //! | `job`, `status`, `past_runs`, `job_index` | the history, which also shows an unfinished or a failed tick |
 //! | `timetable` | which tick of the stored schedule is open, and which runs may replace that schedule |
@@ -21,7 +19,7 @@
 pub(crate) mod attempts;
 #[cfg(feature = "cron")]
 pub(crate) mod cron;
-mod events;
+pub(crate) mod events;
 #[cfg(feature = "cron")]
 mod expression;
 mod fields;
@@ -31,7 +29,6 @@ pub(crate) mod job;
 mod job_index;
 pub(crate) mod job_status;
 mod last_seen;
-pub(crate) mod leader;
 pub(crate) mod no_result;
 pub(crate) mod once;
 pub(crate) mod operator;
@@ -43,9 +40,7 @@ pub(crate) mod run;
 pub(crate) mod schedule;
 #[cfg(feature = "cron")]
 pub(crate) mod schedule_event;
-pub(crate) mod shards;
 pub(crate) mod status;
-pub(crate) mod term;
 pub(crate) mod tick;
 pub(crate) mod ticks;
 mod timetable;

@@ -75,12 +75,12 @@ impl<'a> RetryRule<'a> {
     ///
     /// After an offline start, permanent errors are retried too, because the store may come up before its schema or its
     /// permissions.
-    pub(super) fn at_start_of_service(lock: &KeyLock, warn: Warn<'a>) -> Self {
+    pub(crate) fn at_start_of_service(lock: &KeyLock, warn: Warn<'a>) -> Self {
         RetryRule { has_worked: has_started_offline(lock), ..Self::at_start(warn) }
     }
 
     /// Creates the rule for a store that has worked before, whose permanent errors are retried for a while.
-    pub(super) fn after_success(warn: Warn<'a>) -> Self {
+    pub(crate) fn after_success(warn: Warn<'a>) -> Self {
         RetryRule { has_worked: true, ..Self::at_start(warn) }
     }
 
@@ -136,7 +136,7 @@ impl<'a> RetryRule<'a> {
     }
 
     /// Retries `call` for as long as this rule allows. The call must be idempotent.
-    pub(super) async fn repeat<T, F: Future<Output = Result<T, LockError>>>(
+    pub(crate) async fn repeat<T, F: Future<Output = Result<T, LockError>>>(
         mut self,
         mut call: impl FnMut() -> F,
     ) -> Result<T, LockError> {
@@ -184,14 +184,14 @@ impl<'a> RetryRule<'a> {
         self.outage_left.unwrap_or(Duration::MAX)
     }
 
-    pub(super) fn worked(&mut self) {
+    pub(crate) fn worked(&mut self) {
         self.has_worked = true;
         self.rejected_since = None;
         self.failures = 0;
     }
 
     /// Returns whether to retry after this error.
-    pub(super) fn allows(&mut self, error: &LockError) -> bool {
+    pub(crate) fn allows(&mut self, error: &LockError) -> bool {
         let is_outage = match error {
             LockError::Backend(error) if error.is_unmet_demand() => return false,
             LockError::Backend(error) if !error.is_retryable() => return self.may_retry_rejection(error),
@@ -213,7 +213,7 @@ impl<'a> RetryRule<'a> {
     }
 
     /// Sleeps before the next retry. `error` is `None` if the caller reports the failure itself.
-    pub(super) async fn back_off(&mut self, error: Option<&LockError>) {
+    pub(crate) async fn back_off(&mut self, error: Option<&LockError>) {
         self.failures = self.failures.saturating_add(1);
         let is_permanent = error.is_some_and(|error| !error.is_retryable());
         let mut backoff = ERROR_BACKOFF.backoff(self.failures);

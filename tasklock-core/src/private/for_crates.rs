@@ -31,19 +31,21 @@ pub use crate::model::lease_id::seed_this_thread;
 pub mod jobs {
     pub use crate::jobs::{
         attempts::Failed,
-        leader::run_leader,
         no_result::{Function, NoResult},
         once::CallSettings,
         retry_rule::RetryRule,
         run::may_repeat,
-        shards::{
-            entry::Notice,
-            overview::{Listed, Overview},
-        },
         tick::{delay_of, period_from},
     };
     #[cfg(feature = "cron")]
     pub use crate::jobs::{cron::time_zone, once::run_once, schedule::run_schedule};
+    pub use crate::{
+        leaders::leader::run_leader,
+        shards::{
+            entry::Notice,
+            overview::{Listed, Overview},
+        },
+    };
 }
 
 /// Creates a key from text that the store has returned. `text` includes the prefix.

@@ -2,7 +2,7 @@
 
 use std::ops::Deref;
 
-use crate::jobs::term::Term;
+use crate::leaders::term::Term;
 
 /// One shard, for as long as this process owns it. It has the methods of [`Term`] and of [`Lease`](crate::Lease), such
 /// as [`fencing_token`](crate::Lease::fencing_token). Cheap to clone.

@@ -15,22 +15,24 @@ use std::{
 use tokio::{select, time::sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::events::warn_of;
-use crate::{kinds::keyed::KeyLock, locker::lease::Lease, report::reporter::Mistake, runtime::cutting::Cuttable};
+use crate::{
+    jobs::events::warn_of, kinds::keyed::KeyLock, locker::lease::Lease, report::reporter::Mistake,
+    runtime::cutting::Cuttable,
+};
 
 /// The pause after a term, in which other candidates can take over. Some candidates poll only every 1.5 s.
-pub(super) const BETWEEN_TERMS: Duration = Duration::from_secs(2);
+pub(crate) const BETWEEN_TERMS: Duration = Duration::from_secs(2);
 
 /// The time in which a process leads, or owns a shard. It has the methods of [`Lease`], such as
 /// [`fencing_token`](Lease::fencing_token). Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Term {
     lease: Lease,
-    pub(super) end: CancellationToken,
+    pub(crate) end: CancellationToken,
 }
 
 impl Term {
-    pub(super) fn new(lease: Lease) -> Self {
+    pub(crate) fn new(lease: Lease) -> Self {
         Term { end: lease.cancellation_token(), lease }
     }
 
@@ -43,7 +45,7 @@ impl Term {
     }
 
     /// Runs `work` until it ends, or until `grace` after the end of the term. Calls `lost` if the lock is lost.
-    pub(super) async fn limit(
+    pub(crate) async fn limit(
         &self,
         work: impl Future<Output = ()>,
         stop: &CancellationToken,
@@ -85,7 +87,7 @@ impl Term {
 
 /// Counts the terms in a row whose work has succeeded at its first poll. Such work has probably only spawned a task.
 #[derive(Clone, Default)]
-pub(super) struct InstantEnds(Arc<AtomicU32>);
+pub(crate) struct InstantEnds(Arc<AtomicU32>);
 
 impl InstantEnds {
     const SUSPICIOUS: u32 = 3;
@@ -93,7 +95,7 @@ impl InstantEnds {
     /// Runs the work of one term, and warns if it keeps finishing at its first poll.
     ///
     /// `T` is a separate parameter because, with `F::Output`, a leader whose work is a combinator could not be spawned.
-    pub(super) async fn watch<T, F: Future<Output = T>>(
+    pub(crate) async fn watch<T, F: Future<Output = T>>(
         &self,
         lock: &KeyLock,
         mut work: Pin<Box<F>>,
@@ -114,7 +116,7 @@ impl InstantEnds {
 
 /// Clears the `max_hold` that a new lock has from its locker. That limit is meant for ordinary bodies, and would end the
 /// healthy work of a leader or shard.
-pub(super) fn without_max_hold(lock: KeyLock) -> KeyLock {
+pub(crate) fn without_max_hold(lock: KeyLock) -> KeyLock {
     lock.set(|options| options.max_hold = None)
 }
 

@@ -27,7 +27,7 @@ use super::{
     shard::Shard,
 };
 use crate::{
-    jobs::term::{BETWEEN_TERMS, InstantEnds, Term},
+    leaders::term::{BETWEEN_TERMS, InstantEnds, Term},
     locker::{guard::Guard, lease::Lease, running, scope},
     report::observer::Observed,
     runtime::{clock::rounded, mutex::lock},

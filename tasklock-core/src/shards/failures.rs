@@ -12,7 +12,7 @@ use std::{
 use tokio::time::Instant;
 
 use super::plan::{OwnedShard, State};
-use crate::jobs::term::BETWEEN_TERMS;
+use crate::leaders::term::BETWEEN_TERMS;
 
 /// After this many consecutive failures, the shard should move to another instance.
 const FAILURE_THRESHOLD: u32 = 3;

@@ -12,13 +12,11 @@ use std::{
 use tokio::{select, sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    events::{Leading, log},
-    retry_rule::RetryRule,
-    term::{BETWEEN_TERMS, InstantEnds, Term, without_max_hold},
-};
+use super::term::{BETWEEN_TERMS, InstantEnds, Term, without_max_hold};
 use crate::{
+    driver::driver::Driver,
     error::lock_error::LockError,
+    jobs::{events::log, retry_rule::RetryRule},
     kinds::keyed::KeyLock,
     locker::{guard::Guard, lease::Lease, locker::Locker, running},
     model::{
@@ -338,5 +336,24 @@ impl fmt::Debug for Leader {
 impl<S> fmt::Debug for Campaign<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Campaign").field("leader", &self.leader).finish_non_exhaustive()
+    }
+}
+
+/// Reports `TermStarted` when created, and `TermEnded` when dropped.
+struct Leading<'a> {
+    driver: &'a Driver,
+    lease: &'a Lease,
+}
+
+impl<'a> Leading<'a> {
+    fn start(driver: &'a Driver, lease: &'a Lease) -> Self {
+        driver.reporter().audience.observe(&Observed::TermStarted { key: lease.key(), token: lease.fencing_token() });
+        Leading { driver, lease }
+    }
+}
+
+impl Drop for Leading<'_> {
+    fn drop(&mut self) {
+        self.driver.reporter().audience.observe(&Observed::TermEnded { key: self.lease.key(), led: self.lease.held() });
     }
 }

@@ -39,9 +39,9 @@ use tokio::{select, sync::watch};
 use tokio_util::sync::CancellationToken;
 
 use self::{instance::Instance, owned::WorkResult, settings::Settings, shard::Shard};
-use super::term::without_max_hold;
 use crate::{
     error::lock_error::{InvalidOption, LockError},
+    leaders::term::without_max_hold,
     locker::locker::Locker,
     model::key::name::IntoKey,
     policy::options::{Options, ReleaseMode, Wait, setters},
