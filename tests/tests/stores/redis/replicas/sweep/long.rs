@@ -36,6 +36,8 @@ struct Run {
     token: Cell<Option<FencingToken>>,
     has_seen_value: Cell<bool>,
     jobs: Cell<u32>,
+    /// Whether the first client's call of the job has succeeded. Otherwise its claim may be in doubt, and no job need run.
+    has_job_succeeded: Cell<bool>,
     /// A call has promised that the lock is parked until then.
     parked_until: Cell<Option<Instant>>,
 }
@@ -80,7 +82,7 @@ impl Run {
                     self.has_seen_value.set(true);
                 }
             }
-            Scenario::Job => self.job(lock).await?,
+            Scenario::Job => self.has_job_succeeded.set(self.job(lock).await.is_ok()),
             Scenario::Ticket => {
                 let ticket = Ticket::new(TTL)?;
                 let (guard, parked) = (self.hold(lock).await?, lock.ticket("k", &ticket));
@@ -109,7 +111,7 @@ impl Run {
             Scenario::Value => lock.value("k").get().await?.is_none() && self.has_seen_value.get(),
             Scenario::Job => {
                 self.job(lock).await?;
-                assert!(self.jobs.get() > 0, "the job is skipped");
+                assert!(self.jobs.get() > 0 || !self.has_job_succeeded.get(), "the job is skipped");
                 self.jobs.get() > 1
             }
         })
@@ -137,6 +139,7 @@ async fn run(RedisPair { master, replica }: RedisPair, scenario: Scenario, repli
         token: Cell::default(),
         has_seen_value: Cell::default(),
         jobs: Cell::default(),
+        has_job_succeeded: Cell::default(),
         parked_until: Cell::default(),
     };
     let first = run.first(&lock).map(drop).shared();
