@@ -19,7 +19,11 @@
 //! | a short text stored with a key | [`Locker::value`](crate::Locker::value) | [`LockValue`] | none |
 
 #[cfg(feature = "cron")]
-pub use crate::jobs::{cron::Cron, schedule::Schedule, schedule_event::ScheduleEvent};
+pub use crate::jobs::{
+    cron::Cron,
+    schedule::Schedule,
+    schedule_event::{LeftOutCause, ScheduleEvent},
+};
 pub use crate::kinds::{
     all::AllKeys,
     any::AnyKey,

@@ -26,7 +26,7 @@ use super::{
     once::OnceKey,
     retry_rule::{RetryRule, has_started_offline},
     run::{Once, Rules, Run, RunContext, Trigger, Undone, may_repeat},
-    schedule_event::ScheduleEvent,
+    schedule_event::{LeftOutCause, ScheduleEvent},
     tick::number_of,
     warning::Warning,
 };
@@ -199,7 +199,7 @@ impl<'a> Follower<'a> {
             let now = self.now();
             if now >= tick {
                 let kept = self.first_in_time(tick, now);
-                self.report_left_out(tick, kept);
+                self.report_left_out(tick, kept, LeftOutCause::TooLate);
                 return kept;
             }
             // If the clock was set back, switch to the earlier tick. Otherwise, a clock that was a year ahead would
@@ -222,10 +222,10 @@ impl<'a> Follower<'a> {
     }
 
     /// Reports the ticks from `first` on that are before `kept`, if there are any.
-    fn report_left_out(&self, first: SystemTime, kept: SystemTime) {
+    fn report_left_out(&self, first: SystemTime, kept: SystemTime, cause: LeftOutCause) {
         let last = (first < kept).then(|| self.plan.cron.latest(kept - Duration::from_secs(1))).flatten();
         if let Some(last) = last.filter(|last| *last >= first) {
-            self.report(&ScheduleEvent::LeftOut { first, last });
+            self.report(&ScheduleEvent::LeftOut { first, last, cause });
         }
     }
 

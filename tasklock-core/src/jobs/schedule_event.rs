@@ -36,14 +36,15 @@ pub enum ScheduleEvent {
         /// The cause.
         error: LockError,
     },
-    /// This process leaves out some ticks, because they are later than [`max_delay`](crate::locks::Schedule::max_delay)
-    /// allows, or because no instance has begun them before this process started.
+    /// This process leaves out some ticks.
     #[non_exhaustive]
     LeftOut {
         /// The first tick that is left out.
         first: SystemTime,
         /// The last tick that is left out.
         last: SystemTime,
+        /// Why they are left out.
+        cause: LeftOutCause,
     },
     /// A tick is due, but the job for an earlier tick has not ended, here or in another instance. Reported at most once
     /// a minute.
@@ -61,6 +62,16 @@ pub enum ScheduleEvent {
         /// What has happened, and what to do.
         text: String,
     },
+}
+
+/// Why a schedule leaves out ticks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum LeftOutCause {
+    /// They are later than [`max_delay`](crate::locks::Schedule::max_delay) allows.
+    TooLate,
+    /// No instance had begun them when this process started.
+    BeforeStart,
 }
 
 impl ScheduleEvent {
@@ -83,8 +94,12 @@ impl fmt::Display for ScheduleEvent {
             ScheduleEvent::Interrupted { tick, error } => {
                 write!(f, "the job for {} will be retried: {}", utc(*tick), Escaped(error))
             }
-            ScheduleEvent::LeftOut { first, last } => {
-                write!(f, "skipping the ticks from {} to {}, because they are too late", utc(*first), utc(*last))
+            ScheduleEvent::LeftOut { first, last, cause } => {
+                let cause = match cause {
+                    LeftOutCause::TooLate => "they are too late",
+                    LeftOutCause::BeforeStart => "no instance had begun them when this one started",
+                };
+                write!(f, "skipping the ticks from {} to {}, because {cause}", utc(*first), utc(*last))
             }
             ScheduleEvent::Overdue { tick, behind } => Warning::Overdue { tick: *tick, behind: *behind }.fmt(f),
             ScheduleEvent::Warning { text } => Escaped(text).fmt(f),

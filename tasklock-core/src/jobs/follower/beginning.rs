@@ -17,7 +17,7 @@ use crate::{
         pause_record::PauseRecord,
         retry_rule::RetryRule,
         run::may_resume,
-        schedule_event::ScheduleEvent,
+        schedule_event::{LeftOutCause, ScheduleEvent},
         status::Status,
         tick::{number_of, utc},
         ticks::Ticks,
@@ -57,6 +57,7 @@ impl Follower<'_> {
         let stored = Timetable { status: &status, ticks: &ticks, pauses: &pauses, now: self.stored_now() };
         let first_open = stored.first_open_tick();
         if let Some(first) = first_open.filter(|first| Some(*first) < latest)
+            && !self.rules.at_most_once
             && self.has_backlog(&status).await
         {
             return Ok(Beginning { tick: Some(first), has_worked: true, resumes: true });
@@ -71,13 +72,13 @@ impl Follower<'_> {
             _ => Beginning { tick: next, has_worked: true, resumes: false },
         };
         if let Some((first, kept)) = first_open.zip(beginning.tick) {
-            self.report_left_out(first, kept);
+            self.report_left_out(first, kept, LeftOutCause::BeforeStart);
         }
         Ok(beginning)
     }
 
     /// Returns whether a living instance runs a tick, and has the open ones behind it. Beginning at the latest tick would
-    /// overtake them.
+    /// overtake them. A killed instance seems to live until its lease expires, so its backlog then runs in a burst.
     async fn has_backlog(&self, status: &Status) -> bool {
         let Some(run) = &status.running else { return false };
         let lock = self.plan.job.lock();

@@ -1,6 +1,6 @@
 //! The schedule at the store: the ticks that fall into a restart, and what `tasklock jobs --check` can rely on.
 
-use std::time::Duration;
+use std::{future::pending, time::Duration};
 
 use tasklock::{
     Locker,
@@ -42,7 +42,8 @@ async fn a_tick_that_falls_into_a_restart_runs() {
 
 #[tokio::test(start_paused = true)]
 async fn the_other_ticks_of_a_restart_are_reported() {
-    let skipped = |last| format!("skipping the ticks from 2025-01-01T00:10:00Z to 2025-01-01T00:{last}:00Z");
+    const CAUSE: &str = ", because no instance had begun them when this one started";
+    let skipped = |last| format!("skipping the ticks from 2025-01-01T00:10:00Z to 2025-01-01T00:{last}:00Z{CAUSE}");
     let ordinary: fn(Schedule) -> Schedule = |schedule| schedule;
     let short_delay: fn(Schedule) -> Schedule = |schedule| schedule.max_delay(MINUTE);
     for (options, runs, last) in [
@@ -55,6 +56,23 @@ async fn the_other_ticks_of_a_restart_are_reported() {
         lives(&journal, schedule(&lock), 1).await;
         lives(&journal, options(at(&lock, "*/10 * * * *", 35)), 1).await;
         assert_eq!((journal.runs(), journal.count(&skipped(last))), (runs.to_vec(), 1), "{:?}", journal.problems());
+    }
+}
+
+/// The lease of the killed instance outlasts the restart, so that instance seems to be working off its ticks.
+#[tokio::test(start_paused = true)]
+async fn a_start_takes_over_the_backlog_of_a_hung_job_unless_it_is_at_most_once() {
+    let ordinary: fn(Schedule) -> Schedule = |schedule| schedule;
+    for (options, runs) in [(ordinary, &[10, 20, 30, 40, 50][..]), (Schedule::at_most_once, &[10, 50])] {
+        let ((lock, _, store), journal) = (faulty(), Journal::default());
+        let hung = journal.start(options(schedule(&lock)), |_| pending());
+        sleep(40 * MINUTE).await;
+        let restarted = options(at(&other(&store), "*/10 * * * *", 45));
+        tokio::join!(lives(&journal, restarted, 6), async {
+            sleep(Duration::from_secs(30)).await;
+            hung.abort();
+        });
+        assert_eq!(journal.runs(), runs);
     }
 }
 
@@ -134,7 +152,7 @@ async fn a_tick_that_becomes_too_late_behind_the_lock_is_skipped() {
         sleep(37 * MINUTE).await;
         drop(guard);
         sleep(MINUTE).await;
-        assert_eq!((journal.runs(), journal.count("skipping the ticks")), (expected.to_vec(), 1 / expected.len()));
+        assert_eq!((journal.runs(), journal.count("they are too late")), (expected.to_vec(), 1 / expected.len()));
     }
 }
 
