@@ -105,7 +105,8 @@ impl Tasks {
         // Leaders and shards turn the warnings off, because they hold their locks for as long as they run.
         let warns = hold.options.warn_after != Duration::MAX;
         if warns && task.warn_at.max(hold.acquired.after(ttl.saturating_mul(LONG_HOLD_TTLS))) <= now {
-            followup.report(&key, Report::LongHold { held: now.since(hold.acquired), ttl });
+            // The store shows the token of the grant, also after a hand-off. So `tasklock break --if-token` needs that one.
+            followup.report(&key, Report::LongHold { token: call.token, held: now.since(hold.acquired), ttl });
             task.warn_at = twice(hold.acquired, now);
         }
     }

@@ -305,6 +305,21 @@ async fn leases_are_renewed_together() {
     assert!((2_000 * 11..2_000 * 15).contains(&renewals), "{renewals}");
 }
 
+/// After a hand-off, the hung task has a higher token than the store shows.
+#[tokio::test(start_paused = true)]
+async fn the_warning_of_a_long_hold_has_the_token_that_breaks_it() {
+    let (log, _log) = logged();
+    let (lock, _, store) = faulty();
+    let first = lock.acquire("job").await.unwrap();
+    let (hung, released) = tokio::join!(biased; lock.acquire("job"), first.release());
+    released.unwrap();
+    tokio::time::sleep(TTL * 11).await;
+    let shown = tasklock_tests::other(&store).inspect("job").await.unwrap().holder.unwrap().token.unwrap();
+    assert!(shown < hung.unwrap().fencing_token());
+    let warning = log.lines().into_iter().find(|line| line.contains("held for many ttls")).unwrap();
+    assert!(warning.contains(&format!(" token={shown} ")), "{warning}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_log_warns_of_late_renewals_and_long_holds() {
     let (log, _log) = logged();
