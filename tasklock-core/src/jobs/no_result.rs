@@ -1,4 +1,4 @@
-//! [`NoResult`]: lets the compiler explain why `run` rejects a job that returns a value.
+//! Bounds that let the compiler explain why `run` rejects work that returns a value.
 
 /// The output of a job that cannot report a failure: `()`, or `!` if the job never ends.
 #[diagnostic::on_unimplemented(
@@ -10,16 +10,27 @@ pub trait NoResult {}
 
 impl NoResult for () {}
 
-// Stable Rust allows the type `!` only as the result of a function.
 #[diagnostic::do_not_recommend]
-impl NoResult for <fn() -> ! as Function>::Output {}
+impl NoResult for ! {}
 
-/// Names the result of a function pointer.
-pub trait Function {
-    /// The result.
-    type Output;
-}
+/// A future with the output `()`, for a schedule or a shard.
+///
+/// A bound on the output would give the same message, but the compiler could then not infer the output of `pending()`.
+#[diagnostic::on_unimplemented(
+    message = "`run` would record this job as done whatever it returns, but it returns a value",
+    label = "call `run_result` instead of `run`"
+)]
+pub trait JobWithoutResult {}
 
-impl<T> Function for fn() -> T {
-    type Output = T;
-}
+#[diagnostic::do_not_recommend]
+impl<F: Future<Output = ()>> JobWithoutResult for F {}
+
+/// As [`JobWithoutResult`], for a leader, which has no `run_result`.
+#[diagnostic::on_unimplemented(
+    message = "the work of a leader cannot return a value",
+    label = "handle its error inside the work: the term ends whenever the work returns"
+)]
+pub trait TermWithoutResult {}
+
+#[diagnostic::do_not_recommend]
+impl<F: Future<Output = ()>> TermWithoutResult for F {}

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use tokio::{select, sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -16,7 +17,7 @@ use super::term::{BETWEEN_TERMS, InstantEnds, Term, without_max_hold};
 use crate::{
     driver::driver::Driver,
     error::lock_error::LockError,
-    jobs::{events::log, retry_rule::RetryRule},
+    jobs::{events::log, no_result::TermWithoutResult, retry_rule::RetryRule},
     kinds::keyed::KeyLock,
     locker::{guard::Guard, lease::Lease, locker::Locker, running},
     model::{
@@ -244,11 +245,12 @@ impl<S: Future> Campaign<S> {
     /// # Cancel safety
     ///
     /// If this future is dropped, `work` is dropped, and the lock is released after the `lock_delay`.
-    pub async fn run<F, Fut>(self, work: F) -> Result<(), LockError>
+    pub async fn run<F, Fut>(self, mut work: F) -> Result<(), LockError>
     where
         F: FnMut(Term) -> Fut,
-        Fut: Future<Output = ()>,
+        Fut: Future + TermWithoutResult,
     {
+        let work = move |term| work(term).map(drop);
         let lock = self.leader.lock.clone();
         let warn = |text| log(&lock, text, true);
         run_leader(self, RetryRule::at_start_of_service(&lock, &warn), work).await

@@ -31,7 +31,7 @@ pub use crate::model::lease_id::seed_this_thread;
 pub mod jobs {
     pub use crate::jobs::{
         attempts::Failed,
-        no_result::{Function, NoResult},
+        no_result::{JobWithoutResult, NoResult, TermWithoutResult},
         once::CallSettings,
         retry_rule::RetryRule,
         run::may_repeat,

@@ -41,6 +41,7 @@ use tokio_util::sync::CancellationToken;
 use self::{instance::Instance, owned::WorkResult, settings::Settings, shard::Shard};
 use crate::{
     error::lock_error::{InvalidOption, LockError},
+    jobs::no_result::JobWithoutResult,
     leaders::term::without_max_hold,
     locker::locker::Locker,
     model::key::name::IntoKey,
@@ -253,9 +254,9 @@ impl<S: Future> Sharding<S> {
     pub async fn run<F, Fut>(self, mut work: F) -> Result<(), LockError>
     where
         F: FnMut(Shard) -> Fut,
-        Fut: Future<Output = ()> + Send + 'static,
+        Fut: Future + JobWithoutResult + Send + 'static,
     {
-        self.run_instance(move |shard| work(shard).map(Ok)).await
+        self.run_instance(move |shard| work(shard).map(|_| Ok(()))).await
     }
 
     /// [`run`](Self::run) for work that can fail. Each shard gets a clone of `work`, so the closure can own a
