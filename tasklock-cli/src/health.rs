@@ -63,7 +63,6 @@ pub(crate) fn problem(key: &Key, status: &JobStatus, tolerance: Tolerance) -> Op
         hung(status, tolerance),
         clock_ahead(status),
         forgotten_pause(status, tolerance),
-        ignored_pause(status),
     ];
     let problems: Vec<_> = all.into_iter().flatten().collect();
     (!problems.is_empty()).then(|| format!("{} {}", key.name(), problems.join(", and ")))
@@ -125,15 +124,4 @@ pub(crate) fn paused(JobPause { since, by, note, .. }: &JobPause) -> String {
 pub(crate) fn forgotten_pause(status: &JobStatus, tolerance: Tolerance) -> Option<String> {
     let pause = status.pause.as_ref()?;
     (pause.since.elapsed().ok()? > tolerance.max_pause).then(|| paused(pause))
-}
-
-/// Only a version that ignores pauses leaves its run out of the list. Another version may begin the run that `pause` has named.
-pub(crate) fn ignored_pause(status: &JobStatus) -> Option<String> {
-    let since = status.pause.as_ref()?.since;
-    let starts = status.running.iter().chain(status.last_failure.iter().map(|failure| &failure.start));
-    let starts = starts.filter(|start| status.runs.iter().all(|run| run.began != start.began));
-    let done = status.last_run.iter().filter(|_| status.runs.is_empty());
-    let done = done.filter_map(|run| Some((run.ended?.checked_sub(run.took?)?, run.owner.as_ref()?)));
-    let (_, owner) = starts.map(|start| (start.began, &start.owner)).chain(done).find(|(began, _)| *began > since)?;
-    Some(format!("has run in its pause on {}, which has tasklock 0.3.0 or older", owner.name()))
 }

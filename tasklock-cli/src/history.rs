@@ -11,9 +11,7 @@ use tasklock::{
 use crate::{
     args::{Cli, Jobs},
     exit::Failure,
-    health::{
-        Tolerance, clock_ahead, failed, forgotten_pause, hung, ignored_pause, missed, paused, problem, stale, verdict,
-    },
+    health::{Tolerance, clock_ahead, failed, forgotten_pause, hung, missed, paused, problem, stale, verdict},
     output::{ago, ms, print, short_duration},
     store,
     table::{Column, Table},
@@ -36,7 +34,6 @@ pub(crate) async fn list(cli: &Cli, lock: &Locker, wanted: &Jobs) -> Result<u8, 
         object["hung"] = hung(status, tolerance).is_some().into();
         object["stale"] = stale(status, tolerance).is_some().into();
         object["pause_forgotten"] = forgotten_pause(status, tolerance).is_some().into();
-        object["pause_ignored"] = ignored_pause(status).is_some().into();
         describe(&mut object, Some(status));
         format!("{object}\n")
     };
@@ -153,7 +150,7 @@ fn notes(status: &JobStatus, tolerance: Tolerance) -> impl Iterator<Item = Strin
     let failure = status.last_failure.as_ref().map(|failure| failed(failure) + since);
     let pause = status.pause.as_ref().map(paused);
     let late = missed(status, tolerance).or_else(|| stale(status, tolerance));
-    [pause, ignored_pause(status), running(status, tolerance), failure, late, clock_ahead(status)].into_iter().flatten()
+    [pause, running(status, tolerance), failure, late, clock_ahead(status)].into_iter().flatten()
 }
 
 fn running(status: &JobStatus, tolerance: Tolerance) -> Option<String> {

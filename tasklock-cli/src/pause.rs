@@ -22,20 +22,16 @@ pub(crate) async fn pause(lock: &Locker, wanted: &Pause) -> Result<u8, Failure> 
     let note = wanted.note.as_deref().unwrap_or_default();
     for_each(&wanted.keys, async |key| {
         let job = lock.job(key);
-        let PauseOutcome { running, is_told_to_stop, may_be_ignored, .. } = match wanted {
+        let PauseOutcome { running, is_told_to_stop, .. } = match wanted {
             Pause { stop: true, .. } => job.stop(note).await?,
             Pause { new: true, .. } => job.pause_new(note).await?,
             _ => job.pause(note).await?,
         };
-        if may_be_ignored {
-            say!("warning: tasklock 0.3.0 or older has run {key:?} last, and ignores the pause: stop those instances");
-        }
         let line = match running.as_ref().map(|holder| holder.owner.name()) {
             _ if wanted.output.json => json!({
                 "key": key,
                 "running": running.as_ref().map(holder_object),
                 "told_to_stop": is_told_to_stop,
-                "may_be_ignored": may_be_ignored,
             })
             .to_string(),
             Some(owner) if is_told_to_stop => format!("{key} is paused, and its run on {owner} is told to stop"),

@@ -145,10 +145,8 @@ impl Job {
         }
         let ticks = self.ticks().await?;
         let last_run = self.run_of(ticks.latest()).await?;
-        // A version that stores no past runs must not seem to have stored one.
-        let has_past = !status.past.is_empty();
         status.settle(ticks.latest(), is_running);
-        let runs = status.past.iter().filter(|_| has_past).cloned().collect();
+        let runs = status.past.iter().cloned().collect();
         let schedule = Timetable { status: &status, ticks: &ticks, pauses: &pauses, now: stored_now() }.schedule();
         let usual_gap = ticks.usual_gap(|moment| pauses.end_of_range(moment).is_some()).filter(|_| schedule.is_none());
         let pause = pauses.present().cloned();

@@ -29,8 +29,7 @@ pub struct JobStatus {
     pub pause: Option<JobPause>,
     /// The end of the last pause, by the operator's clock.
     pub unpaused: Option<SystemTime>,
-    /// The latest runs, oldest first: ten, unless very long names leave no room. A run by a version before 0.4.0 empties the
-    /// list.
+    /// The latest runs, oldest first: ten, unless very long names leave no room.
     pub runs: Vec<PastRun>,
     /// For a job without a schedule whose ticks have come regularly: the longest usual time between two of them.
     pub usual_gap: Option<Duration>,

@@ -31,8 +31,6 @@ pub struct PauseOutcome {
     /// Whether [`Job::stop`] has broken the lock of `running`. That job ends when its process notices: at once if the store
     /// notifies it, and otherwise at its next renewal.
     pub is_told_to_stop: bool,
-    /// Whether a version before 0.4.0 has run the job last. Such an instance ignores the pause.
-    pub may_be_ignored: bool,
 }
 
 impl Job {
@@ -147,10 +145,7 @@ impl Job {
             let is_same = |now: &Holder| now.token == first.token && now.lease_id == first.lease_id;
             running = holder(&inspect().await?).filter(is_same);
         }
-        let status = self.stored_status().await?;
-        let has_begun = status.running.is_some() || status.failure.is_some();
-        let may_be_ignored = status.past.is_empty() && (has_begun || self.ticks().await?.latest().is_some());
-        Ok((PauseOutcome { running, is_told_to_stop: false, may_be_ignored }, seen))
+        Ok((PauseOutcome { running, is_told_to_stop: false }, seen))
     }
 
     /// Breaks the lock of `running`, and lets the pause cover its tick. Returns whether a lock was broken.

@@ -1,7 +1,7 @@
 //! [`PastRuns`]: the latest runs of a job, as further lines of its status.
 //!
 //! The format is frozen: `past`, the run's ID, its tick, its start, its duration, its outcome and its process. A run writes its
-//! line at its start, with `-` for the duration and the outcome. Versions before 0.4.0 erase these lines with each write.
+//! line at its start, with `-` for the duration and the outcome.
 
 use std::time::Duration;
 
@@ -48,10 +48,6 @@ impl PastRuns {
 
     pub(super) fn remove(&mut self, id: u64) {
         self.0.retain(|(known, _)| *known != id as u32);
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &PastRun> {
