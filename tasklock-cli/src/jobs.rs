@@ -12,7 +12,10 @@ use std::{
 use tasklock::{
     __private::{
         self, LONGEST_WAIT,
-        jobs::{CallSettings, Failed, RetryRule, delay_of, may_repeat, period_from, run_once, run_schedule},
+        jobs::{
+            CallEvent, CallSettings, Failed, RetryRule, Trigger, delay_of, may_repeat, period_from, run_once,
+            run_schedule,
+        },
         rounded,
     },
     LockError, Locker, OnLost, ReleaseMode, Wait,
@@ -73,30 +76,47 @@ pub(crate) async fn once(
     };
     let warn = |text| say!("warning: {:?}: {text}", once.key);
     let has_announced_backoff = AtomicBool::new(false);
-    let on_backoff = |backoff: Duration| {
-        if backoff > LONGEST_SILENT_BACKOFF && !has_announced_backoff.swap(true, Relaxed) {
+    let has_pause_ended = AtomicBool::new(false);
+    let on_event = |event| match event {
+        CallEvent::Backoff(backoff)
+            if backoff > LONGEST_SILENT_BACKOFF && !has_announced_backoff.swap(true, Relaxed) =>
+        {
             let backoff = humantime::format_duration(rounded(backoff));
             say!(
                 "backing off for {backoff}, because the last run of {:?} has failed: add `--try` to start at once",
                 once.key
             );
         }
+        CallEvent::Backoff(_) => {}
+        CallEvent::PauseHasEnded => has_pause_ended.store(true, Relaxed),
+    };
+    let trigger = match (once.tick, &cron) {
+        (Some(_), _) => Trigger::Repeat,
+        (None, Some(_)) => Trigger::Crontab,
+        (None, None) => Trigger::Call,
     };
     let retries = RetryRule::fail_fast().for_outage(once.wait.outage_timeout()).announcing(&announce);
-    let settings = CallSettings {
-        stop: link.stop.clone(),
-        warn: &warn,
-        on_backoff: &on_backoff,
-        retries: Some(retries),
-        is_from_crontab: cron.is_some() && once.tick.is_none(),
-    };
+    let settings =
+        CallSettings { stop: link.stop.clone(), warn: &warn, on_event: &on_event, retries: Some(retries), trigger };
     match run_once(job.retries(once.job.retries), cron, settings, command).await? {
         Once::Paused if runner.has_begun() => {
             let message = format!("{:?} is paused, so its interrupted run is not repeated", once.key);
             return Err(Failure::new(LOST, message));
         }
         Once::Paused if once.tick.is_some() => {
-            return Err(once.wait.conflict(format!("{:?} is paused: run `tasklock unpause` first", once.key)));
+            let state = if has_pause_ended.load(Relaxed) {
+                "was paused while this command waited: start it again"
+            } else {
+                "is paused: run `tasklock unpause` first"
+            };
+            return Err(once.wait.conflict(format!("{:?} {state}", once.key)));
+        }
+        Once::Paused if has_pause_ended.load(Relaxed) => {
+            let tick = utc(tick);
+            say!(
+                "{:?} skips the tick {tick}, because of a pause that has ended: to run it, add `--tick {tick}`",
+                once.key
+            );
         }
         // Cron mails each line on stderr.
         Once::Paused if verbose || stderr().is_terminal() => {
@@ -141,14 +161,18 @@ pub(crate) async fn schedule(
     let key = wanted.key.clone();
     let limits = Limits::of(&wanted.guarded);
     let supervisor = link.clone();
+    let is_in_pause = AtomicBool::new(false);
     let observe = move |event: &ScheduleEvent| {
         if let ScheduleEvent::Warning { .. } | ScheduleEvent::Overdue { .. } = event {
             return say!("warning: {key:?}: {event}");
         }
         supervisor.set_waiting();
+        let is_paused = matches!(event, ScheduleEvent::Paused(_));
+        let begins_pause =
+            !matches!(event, ScheduleEvent::Next(_)) && !is_in_pause.swap(is_paused, Relaxed) && is_paused;
         if let ScheduleEvent::Interrupted { error: LockError::Backend(_), .. } = event {
             outage::report(Failure::new(STORE, format!("{key:?}: {event}")), Duration::MAX);
-        } else if verbose || event.is_problem() {
+        } else if verbose || event.is_problem() || begins_pause {
             say!("{key:?}: {event}");
         }
     };
@@ -272,7 +296,8 @@ impl<'a> Runner<'a> {
                 if self.job.at_most_once {
                     let tick = utc(tick);
                     say!(
-                        "the command has not run, but its tick {tick} is recorded as done: `tasklock forget` lets it run"
+                        "the command has not run, but its tick {tick} is recorded as done: `tasklock forget` with \
+                         `--tick {tick}` lets it run"
                     );
                 }
                 Failed::new(self.link.stop_failure(), FailureCause::Interrupted)

@@ -2,17 +2,23 @@
 
 use futures_util::{StreamExt as _, stream};
 use serde_json::json;
-use tasklock::{Locker, locks::PauseOutcome};
+use tasklock::{
+    __private::jobs::{EndedPause, MAX_COUNTED_TICKS, SkippedTicks, end_pause},
+    Locker,
+    locks::PauseOutcome,
+};
 
 use crate::{
     args::Pause,
     exit::{Failure, STORE},
     output::print,
     show::holder_object,
+    tick::utc,
 };
 
 /// `pause` watches the lock of each running job for a second, so it needs more concurrency than a listing.
 const CONCURRENT_JOBS: usize = 128;
+const ONLY_JOBS: &str = "only `once` and `schedule` can be paused, so other work under this key goes on";
 
 /// The line for one job, and its exit status.
 type Report = (String, u8);
@@ -34,6 +40,9 @@ pub(crate) async fn pause(lock: &Locker, wanted: &Pause) -> Result<u8, Failure> 
                 "told_to_stop": is_told_to_stop,
             })
             .to_string(),
+            // The holder may be a plain lock or a leader, which `--stop` would only break.
+            Some(owner) if wanted.new => format!("{key} is paused, but {owner} holds its lock; {ONLY_JOBS}"),
+            None if wanted.new => format!("{key} is paused; {ONLY_JOBS}"),
             Some(owner) if is_told_to_stop => format!("{key} is paused, and its run on {owner} is told to stop"),
             Some(owner) if !wanted.stop => format!("{key} is paused, but still runs on {owner}: --stop ends that run"),
             _ => format!("{key} is paused"),
@@ -46,15 +55,33 @@ pub(crate) async fn pause(lock: &Locker, wanted: &Pause) -> Result<u8, Failure> 
 /// `tasklock unpause`. The exit status is 1 if a job was not paused.
 pub(crate) async fn unpause(lock: &Locker, keys: &[String], json: bool) -> Result<u8, Failure> {
     for_each(keys, async |key| {
-        let was_paused = lock.job(key).unpause().await?;
-        let line = match was_paused {
-            _ if json => json!({ "key": key, "unpaused": was_paused }).to_string(),
-            true => format!("{key} runs again from its next tick"),
-            false => format!("{key} is not paused"),
+        let ended = end_pause(&lock.job(key)).await?;
+        let line = match ended {
+            _ if json => {
+                let skipped = ended.and_then(|ended| ended.skipped);
+                let skipped =
+                    skipped.map(|it| json!({ "count": it.count, "first": utc(it.first), "last": utc(it.last) }));
+                let since = ended.map(|ended| utc(ended.since));
+                json!({ "key": key, "unpaused": ended.is_some(), "since": since, "skipped": skipped }).to_string()
+            }
+            Some(EndedPause { since, skipped }) => {
+                let skipped = skipped.map(describe).unwrap_or_default();
+                format!("{key} runs again from its next tick; it was paused since {}{skipped}", utc(since))
+            }
+            None => format!("{key} is not paused"),
         };
-        Ok((line, u8::from(!was_paused)))
+        Ok((line, u8::from(ended.is_none())))
     })
     .await
+}
+
+fn describe(SkippedTicks { count, first, last }: SkippedTicks) -> String {
+    let [first, last] = [first, last].map(utc);
+    match count {
+        1 => format!(", and has skipped 1 tick: {first}"),
+        MAX_COUNTED_TICKS => format!(", and has skipped at least {count} ticks, from {first} to {last}"),
+        _ => format!(", and has skipped {count} ticks, from {first} to {last}"),
+    }
 }
 
 /// Works on all jobs, even if some fail. Returns the highest exit status.

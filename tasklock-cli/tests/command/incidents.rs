@@ -6,7 +6,7 @@ use std::{
 };
 
 use jiff::Timestamp;
-use tasklock::LockError;
+use tasklock::{LockError, locks::Once};
 use tasklock_tests::{eventually, servers::RedisServer};
 
 use super::{Shell, ended, json, status, text};
@@ -30,56 +30,109 @@ fn assert_says((status, text): (i32, String), expected: i32, part: &str) {
     assert!(status == expected && text.contains(part), "{status}: {text}");
 }
 
-/// The steps of the section "In an incident" of the manual.
+/// Returns the ticks that a text names, as an operator would copy them.
+fn ticks_in(text: &str) -> Vec<String> {
+    let words = text.split_whitespace().map(|word| word.trim_matches([':', ',', '.', '`']));
+    words.filter(|word| word.parse::<Timestamp>().is_ok()).map(str::to_owned).collect()
+}
+
+/// The steps of the section "In an incident" of the manual: a nightly job fails twice, and stays paused for two more nights.
 #[tokio::test]
 async fn a_harmful_job_is_stopped_repaired_and_repeated() {
     let server = RedisServer::start();
     let shell = Shell::new(server.url());
-    let harmful = shell.start(&format!("once report {YEARLY} --name web-1 --ttl 6s"), "echo > begun; sleep 600");
+    // The last night was half a day ago, so that no tick falls into this test.
+    let last_night = (Timestamp::now().as_second() / 3600 - 12) * 3600;
+    let nights = [3, 2, 1, 0].map(|ago| Timestamp::from_second(last_night - ago * 86_400).unwrap().to_string());
+    let line = format!("once report --cron 0\t{}\t*\t*\t* --zone UTC", last_night / 3600 % 24);
+    let with_tick = |tick: &str| format!("{line} --tick {tick}");
+
+    assert_eq!(status(&shell.run(&with_tick(&nights[0]), "exit 3").await), 3);
+    let harmful = shell.start(&(with_tick(&nights[1]) + " --name web-1 --ttl 6s"), "echo > begun; sleep 600");
     shell.written("begun").await;
-    let waiter = shell.start(&format!("once report {YEARLY}"), "echo > taken-over");
+    let waiter = shell.start(&line, "echo > taken-over");
     assert_says(said(&shell, "jobs --runs").await, 0, ": running on web-1, begun ");
 
     assert_says(said(&shell, "pause report --note totals").await, 0, "report is paused, but still runs on web-1");
-    assert_says(said(&shell, "pause report --stop --note totals").await, 0, "its run on web-1 is told to stop");
+    assert_says(said(&shell, "pause report --stop").await, 0, "its run on web-1 is told to stop");
     let (harmful, waiter) = (ended(harmful).await, ended(waiter).await);
     assert_eq!((status(&harmful), status(&waiter), text(&waiter.stderr)), (79, 0, String::new()), "{harmful:?}");
-    eventually("the run has failed", async || json(&shell, "jobs --json").await["failing"] == true).await;
+    eventually("the run has failed", async || json(&shell, "jobs --json").await["running"].is_null()).await;
     let job = json(&shell, "who report --json").await;
-    assert!(job["pause"]["note"] == "totals" && job["runs"][0]["cause"] == "interrupted", "{job}");
+    assert!(job["pause"]["note"] == "totals" && job["runs"][1]["cause"] == "interrupted", "{job}");
     assert_says(said(&shell, "who report").await, 1, " ago by tasklock@");
-    let repeat = format!("--tick {}", job["last_failure"]["tick"].as_str().unwrap());
-    assert_eq!(status(&once(&shell, &repeat, "echo > taken-over").await), 75);
+    assert_eq!(status(&shell.run(&with_tick(&nights[1]), "echo > taken-over").await), 75);
 
-    assert_says(said(&shell, "unpause report").await, 0, "report runs again from its next tick");
-    assert_eq!(text(&once(&shell, &repeat, "echo repaired").await.stdout), "repaired\n");
+    let (_, runs) = said(&shell, "jobs report --runs").await;
+    let failed = runs.lines().filter(|line| line.contains(": failed (")).flat_map(ticks_in);
+    let (unpaused, answer) = said(&shell, "unpause report").await;
+    let (since, skipped) = answer.split_once("skipped 2 ticks").expect(&answer);
+    assert!(unpaused == 0 && since.contains("was paused since 20"), "{answer}");
+    let copied: Vec<_> = failed.chain(ticks_in(skipped)).collect();
+    assert_eq!(copied, nights);
+    let by_hand = shell.run(&line, "echo > taken-over").await;
+    assert_says((status(&by_hand), text(&by_hand.stderr)), 0, &format!("add `--tick {}`", nights[3]));
+
+    let service = tasklock::connect(&shell.url).await.unwrap();
+    for [for_the_cli, for_rust] in copied.as_chunks().0 {
+        assert_eq!(&text(&shell.run(&with_tick(for_the_cli), "printf $TASKLOCK_TICK").await.stdout), for_the_cli);
+        let tick = SystemTime::try_from(for_rust.parse::<Timestamp>().unwrap()).unwrap();
+        assert_eq!(service.once("report", tick).run(async {}).await.unwrap(), Once::Ran(()));
+    }
     assert_says(said(&shell, "jobs --check").await, 0, "OK");
     assert_says(said(&shell, "jobs --runs").await, 0, ": failed (its process ended, or lost the lock) on web-1");
     assert!(!shell.folder.file("taken-over").exists());
 }
 
 #[tokio::test]
+async fn a_pause_does_not_claim_to_stop_a_plain_lock() {
+    let shell = Shell::of_files();
+    let _plain = shell.start("run sync --name web-1", "echo > begun; sleep 600");
+    shell.written("begun").await;
+    for (words, status) in [("pause sync", 64), ("pause --help", 0), ("pause sync --new", 0)] {
+        assert_says(said(&shell, words).await, status, "nly `once` and `schedule` can be paused");
+    }
+    assert!(!said(&shell, "pause sync --new").await.1.contains("--stop"), "that would break the plain lock");
+}
+
+#[tokio::test]
+async fn a_tick_that_the_store_no_longer_remembers_is_not_reported_as_repeated() {
+    let shell = Shell::of_files();
+    let lock = tasklock::connect(&shell.url).await.unwrap();
+    for minute in 1..=256 {
+        _ = lock.once("report", UNIX_EPOCH + Duration::from_mins(minute)).run(async {}).await.unwrap();
+    }
+    for flag in ["", " --at-most-once"] {
+        let output = shell.run(&format!("once report --every 1min --tick 1970-01-01T00:00:00Z{flag}"), "true").await;
+        let error = text(&output.stderr);
+        assert!(error.contains("256") && !error.contains("forget"), "{error}");
+        assert_says((status(&output), error), 64, "`tasklock run`");
+    }
+}
+
+#[tokio::test]
+async fn omitting_a_limit_of_the_check_is_not_advised() {
+    for flag in ["--max-age", "--max-run-time"] {
+        assert_says(said(&Shell::of_files(), &format!("jobs --check {flag} 0")).await, 64, "must be greater than 0\n");
+    }
+}
+
+#[tokio::test]
 async fn several_jobs_are_paused_although_one_is_unknown() {
     let shell = Shell::of_files();
     once(&shell, "", "true").await;
-    assert_says(
-        said(&shell, "pause repotr report").await,
-        64,
-        "no such job: check the name and the address, or add `--new`",
-    );
+    assert_says(said(&shell, "pause repotr report").await, 64, "check the name and the address, or add `--new`");
     assert_says(said(&shell, "forget report --all").await, 64, "the job is paused");
     assert_says(said(&shell, "jobs --check").await, 0, "OK");
     assert_says(said(&shell, "jobs --check --max-pause 0").await, 1, "report was paused ");
     assert_eq!(json(&shell, "jobs --json --max-pause 0").await["pause_forgotten"], true);
 
     let outcome = json(&shell, "pause later --new --json").await;
-    assert!(
-        outcome["key"] == "later" && outcome["running"].is_null() && outcome["may_be_ignored"] == false,
-        "{outcome}"
-    );
+    assert!(outcome["key"] == "later" && outcome["running"].is_null(), "{outcome}");
     let skipped = shell.run("once later --every 1d", "echo ran").await;
     assert!(status(&skipped) == 0 && skipped.stdout.is_empty() && skipped.stderr.is_empty(), "{skipped:?}");
-    assert_eq!(json(&shell, "unpause later --json").await["unpaused"], true);
+    let ended = json(&shell, "unpause later --json").await;
+    assert!(ended["unpaused"] == true && ended["since"].is_string() && ended["skipped"].is_null(), "{ended}");
     assert_eq!(text(&shell.run("once later --every 1d", "echo ran").await.stdout), "ran\n");
     assert_says(said(&shell, "unpause later report").await, 1, "later is not paused\nreport runs again");
 }
@@ -102,11 +155,16 @@ async fn only_a_past_tick_of_the_job_is_repeated() {
     let shell = Shell::of_files();
     for (moment, problem) in [
         ("2096-02-29T03:00:00Z", "is in the future"),
-        ("2020-02-29T03:00:01Z", "is no tick of this job: did you mean 2020-02-29T03:00:00Z?"),
+        ("2020-02-29T00:00:00Z", "did you mean 2016-02-29T03:00:00Z or 2020-02-29T03:00:00Z?"),
     ] {
         let rejected = once(&shell, &format!("--tick {moment}"), "echo ran").await;
         assert!(status(&rejected) == 64 && text(&rejected.stderr).contains(problem), "{rejected:?}");
     }
+    // The next tick is not due.
+    let rejected = once(&shell, &format!("--tick {}", Timestamp::now()), "echo ran").await;
+    assert!(status(&rejected) == 64 && ticks_in(&text(&rejected.stderr).replace('?', "")).len() == 2, "{rejected:?}");
+    let rejected = shell.run("once daily --every 1d --zone UTC --tick 2020-03-10T03:00:00Z", "echo ran").await;
+    assert!(text(&rejected.stderr).contains("2020-03-10T00:00:00Z or 2020-03-11T00:00:00Z?"), "{rejected:?}");
     let repeat = format!("--tick {EARLIER_TICK}");
     assert_eq!(text(&once(&shell, &repeat, "echo $TASKLOCK_TICK").await.stdout).trim(), EARLIER_TICK);
     assert!(text(&once(&shell, &repeat, "false").await.stderr).contains("is done already"));

@@ -166,8 +166,8 @@ impl Cron {
             format!("the zone {:?}", stored.zone)
         };
         let limit = format!(
-            "this machine's zone gives the job other ticks than {there}, in which it has run, so it would run twice: name one \
-             zone in all instances"
+            "this machine's zone gives the job other ticks than {there}, in which it has last run or started, so it would run \
+             twice: name one zone in all instances"
         );
         Err(InvalidOption::new("zone", "local", limit))
     }

@@ -3,6 +3,8 @@
 
 use std::thread;
 
+use tracing::Level;
+
 use super::warning::Warning;
 use crate::{
     driver::driver::Driver,
@@ -18,14 +20,14 @@ use crate::{
 
 /// Logs a warning. An overdue tick is also reported to observers and metrics.
 pub(super) fn report(lock: &KeyLock, warning: &Warning) {
-    log(lock, warning.to_string(), true);
+    log(lock, warning.to_string(), Level::WARN);
     if let (Warning::Overdue { tick, .. }, Ok(locker), Ok((key, _))) = (warning, lock.locker(), lock.wanted()) {
         locker.driver().reporter().audience.observe(&Observed::JobOverdue { key, tick: *tick });
     }
 }
 
-pub(crate) fn log(lock: &KeyLock, text: String, is_problem: bool) {
-    send(lock, Report::Job { text, is_problem });
+pub(crate) fn log(lock: &KeyLock, text: String, level: Level) {
+    send(lock, Report::Job { text, level });
 }
 
 pub(crate) fn warn_of(lock: &KeyLock, mistake: Mistake) {

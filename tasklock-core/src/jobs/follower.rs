@@ -8,7 +8,10 @@ use std::{
     future::{Future, pending},
     mem::{Discriminant, discriminant},
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex, atomic::AtomicBool},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, SystemTime},
 };
 
@@ -17,6 +20,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 use tokio_util::sync::CancellationToken;
+use tracing::Level;
 
 use super::{
     attempts::Failed,
@@ -65,13 +69,24 @@ pub(super) struct Follower<'a> {
     warned: Mutex<HashMap<Discriminant<Warning>, Instant>>,
     /// Whether the store has returned the job's ticks. A later permanent error is then no sign of a wrong set-up.
     has_read: AtomicBool,
+    /// Whether a pause has skipped the last tick. Only the first such tick is logged at the level `info`.
+    is_in_pause: AtomicBool,
 }
 
 impl<'a> Follower<'a> {
     pub(super) fn new(plan: &'a Plan, stop: &'a CancellationToken) -> Result<Self, LockError> {
         let (rules, delay) = plan.job.checked()?;
         let started = number_of((plan.clock)()).unwrap_or(0);
-        Ok(Follower { plan, stop, rules, delay, started, warned: Mutex::default(), has_read: AtomicBool::new(false) })
+        Ok(Follower {
+            plan,
+            stop,
+            rules,
+            delay,
+            started,
+            warned: Mutex::default(),
+            has_read: AtomicBool::new(false),
+            is_in_pause: AtomicBool::new(false),
+        })
     }
 
     pub(super) async fn follow<F: Future<Output = Result<(), Failed<()>>>>(
@@ -151,7 +166,7 @@ impl<'a> Follower<'a> {
     ) -> Result<Once<()>, Undone<Option<LockError>>> {
         let warn = |warning| self.warn(warning);
         let context = RunContext {
-            on_backoff: &drop,
+            on_event: &drop,
             clock: &*self.plan.clock,
             warn: &warn,
             stop: self.stop,
@@ -261,7 +276,16 @@ impl<'a> Follower<'a> {
     }
 
     fn report(&self, event: &ScheduleEvent) {
-        log(self.plan.job.lock(), event.to_string(), event.is_problem());
+        let level = match event {
+            ScheduleEvent::Next(_) => Level::DEBUG,
+            ScheduleEvent::Paused(_) if self.is_in_pause.swap(true, Relaxed) => Level::DEBUG,
+            ScheduleEvent::Paused(_) => Level::INFO,
+            _ => {
+                self.is_in_pause.store(false, Relaxed);
+                if event.is_problem() { Level::WARN } else { Level::DEBUG }
+            }
+        };
+        log(self.plan.job.lock(), event.to_string(), level);
         self.observe(event);
     }
 

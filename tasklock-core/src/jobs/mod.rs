@@ -10,7 +10,7 @@
 //! | `ticks` | the record of the ticks that are done: the only value that decides whether a tick is done |
 //! | `job`, `status`, `past_runs`, `job_index` | the history, which also shows an unfinished or a failed tick |
 //! | `timetable` | which tick of the stored schedule is open, and which runs may replace that schedule |
-//! | `operator`, `pause_record` | how operators pause a job, and the value that runs read |
+//! | `operator`, `ended_pause` | how operators pause a job, and which ticks a pause has skipped |
 //! | `fields` | the lines of the status and of the pauses |
 //! | `tick`, `cron`, `expression` | when a job is due |
 //!
@@ -19,6 +19,8 @@
 pub(crate) mod attempts;
 #[cfg(feature = "cron")]
 pub(crate) mod cron;
+#[cfg(feature = "cron")]
+pub(crate) mod ended_pause;
 pub(crate) mod events;
 #[cfg(feature = "cron")]
 mod expression;

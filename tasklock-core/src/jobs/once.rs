@@ -15,7 +15,7 @@ use super::{
     job_status::FailureCause,
     no_result::NoResult,
     retry_rule::{REJECTION_TIMEOUT, RetryRule},
-    run::{Once, Rules, Run, RunContext, Trigger, Undone},
+    run::{CallEvent, Once, Rules, Run, RunContext, Trigger, Undone},
     tick::{Nearness, Tick, delay_of, time_of, wall_clock},
     warning::Warning,
 };
@@ -95,13 +95,12 @@ pub struct CallSettings<'a> {
     pub stop: CancellationToken,
     /// Receives each warning, in addition to the log.
     pub warn: &'a (dyn Fn(String) + Sync),
-    /// Receives the length of each backoff after another run's failure.
-    pub on_backoff: &'a (dyn Fn(Duration) + Sync),
+    /// Receives what the result of the call does not show.
+    pub on_event: &'a (dyn Fn(CallEvent) + Sync),
     /// Applies to outages, and to a job that a lost lock has interrupted.
     pub retries: Option<RetryRule<'a>>,
-    /// Whether the tick comes from the job's cron expression and the time of the start. A late start then never runs a
-    /// tick that was due in a pause.
-    pub is_from_crontab: bool,
+    /// Where the tick comes from.
+    pub trigger: Trigger,
 }
 
 /// A job that is tried again after an error. Made by [`OnceKey::retries`].
@@ -238,15 +237,12 @@ impl OnceKey {
             async move { job.await.map_err(|error| Failed::new(error, FailureCause::Error)) }
         };
         let stop = CancellationToken::new();
-        self.call_with(
-            CallSettings { stop, warn: &drop, on_backoff: &drop, retries: None, is_from_crontab: false },
-            job,
-        )
+        self.call_with(CallSettings { stop, warn: &drop, on_event: &drop, retries: None, trigger: Trigger::Call }, job)
     }
 
     fn call_with<T, E: From<LockError>, F: Future<Output = Result<T, Failed<E>>>>(
         &self,
-        CallSettings { stop, warn, on_backoff, retries, is_from_crontab }: CallSettings<'_>,
+        CallSettings { stop, warn, on_event, retries, trigger }: CallSettings<'_>,
         job: impl FnMut() -> F,
     ) -> impl Future<Output = Result<Once<T>, E>> {
         let tick = self.tick.number();
@@ -269,13 +265,13 @@ impl OnceKey {
             let tick = tick.map_err(LockError::from)?;
             let rest_of_delay = self.tick.rest_of(delay);
             let context = RunContext {
-                trigger: if is_from_crontab { Trigger::Crontab } else { Trigger::Call },
+                trigger,
                 // Judge other calls by their own time, so that an operator can repeat a tick after its pause.
-                due: if is_from_crontab { time_of(tick) + delay } else { called + rest_of_delay },
+                due: if trigger == Trigger::Crontab { time_of(tick) + delay } else { called + rest_of_delay },
                 is_too_late: &|| false,
                 clock: &wall_clock,
                 warn: &warn,
-                on_backoff,
+                on_event,
                 stop: &stop,
                 has_worked: false,
                 resumes: false,

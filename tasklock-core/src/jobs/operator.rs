@@ -70,7 +70,8 @@ impl Job {
         Ok(self.pause_and_watch(note).await?.0)
     }
 
-    /// As [`pause`](Job::pause), also for a job that the store does not know yet.
+    /// As [`pause`](Job::pause), also for a job that the store does not know yet. A plain lock, a leader or shards with this key
+    /// go on, because only `once` and `schedule` obey a pause.
     ///
     /// # Errors
     ///
@@ -112,8 +113,11 @@ impl Job {
     ///
     /// If this future is dropped, the job may still be paused. Repeat the call.
     pub async fn unpause(&self) -> Result<bool, LockError> {
-        let record = self.pauses().await?;
-        // End only this pause. After a write that seems to have failed, the loop may find a later one.
+        self.end_present(&self.pauses().await?).await
+    }
+
+    /// Ends only the present pause of `record`. After a write that seems to have failed, the loop may find a later one.
+    pub(super) async fn end_present(&self, record: &PauseRecord) -> Result<bool, LockError> {
         let Some(pause) = record.present() else { return Ok(false) };
         let ended = self.change_pauses(|record| record.end(pause, stored_now())).await;
         ended.map(|()| true)
@@ -123,7 +127,8 @@ impl Job {
         if self.status().await?.is_some() {
             return Ok(());
         }
-        let limit = "the store has no such job: check the name and the address, or call `pause_new`";
+        let limit = "the store has no such job, and only `once` and `schedule` can be paused: check the name and the address, \
+                     or call `pause_new`";
         Err(InvalidOption::new("key", self.0.wanted()?.0.name(), limit).into())
     }
 

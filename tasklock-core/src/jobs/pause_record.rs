@@ -47,6 +47,12 @@ impl PauseRecord {
         self.present.as_ref().map(|(pause, _)| pause)
     }
 
+    /// Returns the start of the range that the present pause covers.
+    #[cfg(feature = "cron")]
+    pub(super) fn start_of_range(&self) -> Option<u64> {
+        self.present.as_ref().map(|(_, from)| *from)
+    }
+
     /// Returns whether a run that was due at `due` must not begin.
     pub(super) fn forbids(&self, due: u64, now: u64) -> bool {
         // A run that is on time finds the pause ended, so it is after the pause, even if the operator's clock was ahead.
@@ -64,10 +70,14 @@ impl PauseRecord {
         self.ended.last().map(|(_, until)| *until)
     }
 
-    /// Begins a pause at `now`. A present pause keeps its start, and gets the new name and note.
+    /// Begins a pause at `now`. A present pause keeps its start, and gets the new name. It keeps its note unless there is a new one.
     pub(super) fn begin(&mut self, now: u64, by: &str, note: &str) {
-        let (since, from) = self.present.take().map_or((time_of(now), u64::MAX), |(pause, from)| (pause.since, from));
-        self.present = Some((JobPause { since, by: by.to_owned(), note: note.to_owned() }, from));
+        let new = || (JobPause { since: time_of(now), by: String::new(), note: String::new() }, u64::MAX);
+        let (pause, _) = self.present.get_or_insert_with(new);
+        by.clone_into(&mut pause.by);
+        if !note.is_empty() {
+            note.clone_into(&mut pause.note);
+        }
         self.extend_back_to(now);
     }
 

@@ -147,23 +147,34 @@ impl Rules {
 
 /// What has started a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Trigger {
+pub enum Trigger {
     /// A schedule, whose instance has started at this time.
-    #[cfg_attr(not(feature = "cron"), allow(dead_code))]
-    Schedule { started: u64 },
-    /// `tasklock once --cron`, which finds its own tick.
-    #[cfg_attr(not(feature = "cron"), allow(dead_code))]
+    Schedule {
+        /// In ms since 1970.
+        started: u64,
+    },
+    /// `tasklock once --cron`, which finds its own tick. A late start never runs a tick that was due in a pause.
     Crontab,
+    /// `tasklock once --tick`. It fails if the store cannot tell whether that tick is done.
+    Repeat,
     /// Any other call of `once`. It may repeat an earlier tick.
     Call,
+}
+
+/// What the CLI tells its user about a call of `once`.
+#[derive(Clone, Copy, Debug)]
+pub enum CallEvent {
+    /// The call backs off for this time after another run's failure.
+    Backoff(Duration),
+    /// The call returns [`Once::Paused`] although the pause has ended, because it was due in that pause.
+    PauseHasEnded,
 }
 
 /// The context that `once` or a schedule passes to a run.
 pub(super) struct RunContext<'a> {
     pub(super) clock: &'a (dyn Fn() -> SystemTime + Sync),
     pub(super) warn: &'a (dyn Fn(Warning) + Sync),
-    /// Receives the length of each backoff after another run's failure.
-    pub(super) on_backoff: &'a (dyn Fn(Duration) + Sync),
+    pub(super) on_event: &'a (dyn Fn(CallEvent) + Sync),
     /// Cancels waiting. A job that is already running may finish.
     pub(super) stop: &'a CancellationToken,
     /// Whether the store has worked before this call.

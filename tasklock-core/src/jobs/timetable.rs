@@ -3,7 +3,10 @@
 //! `tasklock jobs --check` finds a missed tick by that schedule, and so does a starting instance. So the store must keep the
 //! schedule that the living instances have: an erased one hides a dead job, and an outdated one gives false alarms.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    iter::successors,
+    time::{Duration, SystemTime},
+};
 
 use super::{
     job_status::JobSchedule,
@@ -31,9 +34,8 @@ impl Timetable<'_> {
     pub(super) fn first_open_tick(&self) -> Option<SystemTime> {
         let (times, since) = self.status.times.as_ref()?;
         let next_after = calendar(times)?;
-        // Ignore ticks in the future: they ran too early, and would hide that a schedule has stopped.
-        let passed = self.begun_ticks().chain([since.saturating_sub(times.delay)]).filter(|time| *time <= self.now);
-        let mut tick = next_after(passed.max().max(self.ticks.latest_until(self.now))?)?;
+        let stored_at = Some(since.saturating_sub(times.delay)).filter(|time| *time <= self.now);
+        let mut tick = next_after(stored_at.max(self.latest_begun())?)?;
         while let Some(end) = self.pauses.end_of_range(tick.saturating_add(times.delay)) {
             let end = Some(end).filter(|end| *end < u64::MAX)?;
             tick = next_after(end.saturating_sub(times.delay)).filter(|later| *later > tick)?;
@@ -59,7 +61,7 @@ impl Timetable<'_> {
         // Frequent runs can do each tick of a rare schedule whose deploy was cancelled.
         let is_taken_over = run.tick > stored_at && next_after(run.tick - 1) == Some(run.tick);
         let due_until = self.now.saturating_sub(times.delay).saturating_sub(MAX_CLOCK_SKEW_MS);
-        let due = std::iter::successors(next_after(stored_at), |tick| next_after(*tick));
+        let due = successors(next_after(stored_at), |tick| next_after(*tick));
         let has_missed = due.take_while(|tick| *tick <= due_until).any(|tick| self.is_missed(tick, times));
         !is_taken_over && !has_missed
     }
@@ -69,6 +71,11 @@ impl Timetable<'_> {
         let is_done = matches!(self.ticks.know(tick, self.now), Known::Done(_));
         let is_paused = self.pauses.end_of_range(tick.saturating_add(times.delay)).is_some();
         !is_done && !is_paused && !self.begun_ticks().any(|begun| begun == tick)
+    }
+
+    /// Ignores ticks in the future: they ran too early, and would hide that a schedule has stopped.
+    pub(super) fn latest_begun(&self) -> Option<u64> {
+        self.begun_ticks().filter(|tick| *tick <= self.now).max().max(self.ticks.latest_until(self.now))
     }
 
     fn begun_ticks(&self) -> impl Iterator<Item = u64> {

@@ -252,7 +252,7 @@ impl<S: Future> Campaign<S> {
     {
         let work = move |term| work(term).map(drop);
         let lock = self.leader.lock.clone();
-        let warn = |text| log(&lock, text, true);
+        let warn = |text| log(&lock, text, tracing::Level::WARN);
         run_leader(self, RetryRule::at_start_of_service(&lock, &warn), work).await
     }
 }

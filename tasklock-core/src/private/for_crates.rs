@@ -34,11 +34,16 @@ pub mod jobs {
         no_result::{JobWithoutResult, NoResult, TermWithoutResult},
         once::CallSettings,
         retry_rule::RetryRule,
-        run::may_repeat,
+        run::{CallEvent, Trigger, may_repeat},
         tick::{delay_of, period_from},
     };
     #[cfg(feature = "cron")]
-    pub use crate::jobs::{cron::time_zone, once::run_once, schedule::run_schedule};
+    pub use crate::jobs::{
+        cron::time_zone,
+        ended_pause::{EndedPause, MAX_COUNTED_TICKS, SkippedTicks, end_pause},
+        once::run_once,
+        schedule::run_schedule,
+    };
     pub use crate::{
         leaders::leader::run_leader,
         shards::{

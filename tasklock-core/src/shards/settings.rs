@@ -80,7 +80,7 @@ impl Settings {
     }
 
     pub(super) fn warn(&self, text: String) {
-        log(&self.lock, text, true);
+        log(&self.lock, text, tracing::Level::WARN);
     }
 
     /// Builds an event from the key, and reports it to the observers.

@@ -176,6 +176,6 @@ impl Parking {
         // Log only the reason of a loss: the full message contains the key, which the log may have to hide.
         let cause = if let LockError::Lost { reason, .. } = error { reason.to_string() } else { error.to_string() };
         let text = format!("not parked, so its ticket may have ended: {cause}");
-        self.guard.driver().report(&self.from.key, Report::Job { text, is_problem: true });
+        self.guard.driver().report(&self.from.key, Report::Job { text, level: tracing::Level::WARN });
     }
 }

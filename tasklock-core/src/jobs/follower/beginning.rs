@@ -90,7 +90,8 @@ impl Follower<'_> {
         // After a change of the expression, its latest tick may lie before the last run.
         let is_overtaken = stored.ticks.latest_until(stored.now) > number_of(latest).ok();
         if is_overtaken {
-            log(self.plan.job.lock(), format!("not catching up on {}: a later tick is done", utc(latest)), false);
+            let text = format!("not catching up on {}: a later tick is done", utc(latest));
+            log(self.plan.job.lock(), text, tracing::Level::DEBUG);
         }
         !is_overtaken
     }

@@ -5,7 +5,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 use futures_util::future::try_join;
 use tokio::time::Instant;
 
-use super::{Ending, Once, Run, Undone};
+use super::{Ending, Once, Run, Trigger, Undone};
 use crate::{
     error::{
         backend_error::BackendError,
@@ -95,17 +95,23 @@ impl Run<'_> {
     /// Returns the outcome for a tick that counts as done, although this run has not recorded it. The job must not run.
     pub(super) fn ending_of<T, E>(&self, known: Known) -> Ending<T, E> {
         let tick = time_of(self.tick);
-        if known == Known::Overtaken && self.rules.at_most_once {
-            let limit = format!(
-                "it is earlier than all {REMEMBERED} ticks that the store remembers, so `at_most_once` cannot tell whether it has \
-                 run: correct the clocks, and forget the job if the remembered ticks are in the future"
-            );
-            return Err(Undone::Skipped(InvalidOption::new("tick", format_args!("{}", utc(tick)), limit).into()));
-        }
-        if known == Known::Overtaken {
-            (self.context.warn)(Warning::Overtaken(tick));
-        }
-        Ok(Once::Done)
+        let problem = match known {
+            Known::Overtaken if self.context.trigger == Trigger::Repeat => {
+                "it counts as done: start the program with `tasklock run` and the job's key instead, and set TASKLOCK_TICK if the \
+                 program reads it"
+            }
+            Known::Overtaken if self.rules.at_most_once => {
+                "`at_most_once` cannot tell whether it has run: correct the clocks, and forget the job if the remembered ticks are \
+                 in the future"
+            }
+            Known::Overtaken => {
+                (self.context.warn)(Warning::Overtaken(tick));
+                return Ok(Once::Done);
+            }
+            Known::Done(_) | Known::Missing => return Ok(Once::Done),
+        };
+        let limit = format!("it is earlier than all {REMEMBERED} ticks that the store remembers, so {problem}");
+        Err(Undone::Skipped(InvalidOption::new("tick", format_args!("{}", utc(tick)), limit).into()))
     }
 
     pub(super) fn undone<E>(&self, error: LockError, claim: Write) -> Undone<E> {

@@ -4,7 +4,7 @@ use std::future::{Future, pending};
 
 use tokio::{select, time::Instant};
 
-use super::{Finished, Obstacle, Once, Run, RunPhase, Undone, is_transient_loss};
+use super::{CallEvent, Finished, Obstacle, Once, Run, RunPhase, Undone, is_transient_loss};
 use crate::{
     driver::shutdown::RunningJob,
     error::{backend_error::BackendError, lock_error::LockError},
@@ -39,6 +39,9 @@ impl Run<'_> {
             if !ticks.exist() {
                 // The record is new, and the run that creates it must list the job.
                 _ = while_held(guard.lease(), self.job.add_to_index()).await;
+            }
+            if pauses.present().is_none() {
+                (self.context.on_event)(CallEvent::PauseHasEnded);
             }
             return self.leave(guard, RunPhase::Ended(self.ending_in_pause(claim))).await;
         }

@@ -8,7 +8,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{Once, Run, RunPhase};
+use super::{CallEvent, Once, Run, RunPhase};
 use crate::{
     driver::driver::Driver,
     error::lock_error::LockError,
@@ -75,7 +75,7 @@ impl Run<'_> {
 
     /// Backs off, and waits again. Both count towards the option `wait`.
     pub(super) async fn back_off<T, E>(&self, time: Duration) -> Result<RunPhase<T, E>, LockError> {
-        (self.context.on_backoff)(time);
+        (self.context.on_event)(CallEvent::Backoff(time));
         select! {
             biased;
             () = self.lock.locker()?.driver().drains() => return Err(LockError::ShutDown),

@@ -13,7 +13,7 @@ use tasklock::{
     locks::{FailureCause, JobStatus, Once, Schedule},
     testing::{Fault, Op},
 };
-use tasklock_tests::{Seen, faulty, faulty_with, other};
+use tasklock_tests::{Seen, faulty, faulty_with, logged, other};
 use tokio::{
     join,
     task::JoinHandle,
@@ -105,6 +105,23 @@ async fn a_schedule_skips_the_ticks_of_a_pause_which_are_neither_done_nor_missed
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_first_skipped_tick_of_each_pause_is_logged() {
+    let (log, _gathering) = logged();
+    let clock = Clock::start(1).await;
+    let (lock, ..) = faulty();
+    Runs::default().start(clock.schedule(&lock), succeeds);
+    for start in [15, 45] {
+        clock.until(start).await;
+        lock.job("job").pause("").await.unwrap();
+        clock.until(start + 20).await;
+        lock.job("job").unpause().await.unwrap();
+    }
+    let lines: Vec<_> = log.lines().into_iter().filter(|line| line.starts_with("INFO")).collect();
+    let skips = |line: &String, time| line.contains(&format!("T{time}:00Z, because of a pause"));
+    assert!(matches!(&lines[..], [first, second] if skips(first, "23:20") && skips(second, "23:50")), "{lines:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_a_call_of_once_runs_a_tick_after_its_pause() {
     let clock = Clock::start(1).await;
     let ((lock, ..), runs) = (faulty(), Runs::default());
@@ -136,7 +153,7 @@ async fn a_pause_names_the_run_in_progress_and_ends_its_retries() {
     clock.until(11).await;
     let outcome = other(&store).job("job").pause("").await.unwrap();
     assert_eq!(outcome.running.unwrap().owner.name(), "web-1");
-    assert!(!outcome.is_told_to_stop && !outcome.may_be_ignored);
+    assert!(!outcome.is_told_to_stop);
     clock.until(30).await;
     assert_eq!(runs.all(), [10]);
 }
@@ -217,7 +234,8 @@ async fn an_unknown_job_is_paused_only_on_request_and_a_paused_one_is_not_forgot
     for error in [job.pause("").await.unwrap_err(), job.stop("").await.unwrap_err()] {
         assert!(error.to_string().contains("the store has no such job"), "{error}");
     }
-    assert!(job.status().await.unwrap().is_none() && !job.pause_new("not before May").await.unwrap().may_be_ignored);
+    assert!(job.status().await.unwrap().is_none());
+    job.pause_new("not before May").await.unwrap();
     assert_eq!(lock.job_statuses("").await.unwrap().len(), 1);
     assert_eq!(lock.once("job", tick(0)).at_most_once().run(async {}).await.unwrap(), Once::Paused);
     assert!(job.forget_all().await.unwrap_err().to_string().contains("unpause it"));
