@@ -23,7 +23,7 @@ const BACKOFF: RetryPolicy =
 pub struct Failed<E> {
     /// The error that the caller receives.
     pub error: E,
-    /// The cause that is stored in the job's history.
+    /// The cause that is stored in the job's status.
     pub cause: FailureCause,
     /// The message for the log.
     pub text: String,
@@ -33,7 +33,7 @@ pub struct Failed<E> {
     pub is_unfinished: bool,
 }
 
-/// What the history keeps of a [`Failed`] run.
+/// What the status keeps of a [`Failed`] run.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) struct Verdict {
     pub(super) cause: FailureCause,
@@ -107,7 +107,7 @@ pub(super) async fn attempt<T, E, F: Future<Output = Result<T, Failed<E>>>, N: F
     }
 }
 
-/// Runs `job`, and turns a panic into a failure, so that the history shows it. An uncaught panic would end the schedule
+/// Runs `job`, and turns a panic into a failure, so that the status shows it. An uncaught panic would end the schedule
 /// in one instance after another.
 async fn caught<T, E>(job: impl Future<Output = Result<T, Failed<E>>>) -> Result<T, AttemptFailure<E>> {
     let mut job = pin!(job);

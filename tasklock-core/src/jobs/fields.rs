@@ -8,7 +8,7 @@ use std::str::{FromStr, Split};
 use super::job_status::FailureCause;
 
 /// Each name is truncated to this many bytes, so that six names and an expression fit into one stored value.
-const MAX_NAME: usize = 200;
+const MAX_FIELD_BYTES: usize = 200;
 
 /// The fields of one line that have not been read yet.
 pub(super) struct Fields<'a>(Split<'a, char>);
@@ -31,7 +31,7 @@ impl<'a> Fields<'a> {
 
 /// Returns a name as a field.
 pub(super) fn field(name: &str) -> String {
-    short_field(name, MAX_NAME)
+    short_field(name, MAX_FIELD_BYTES)
 }
 
 pub(super) fn short_field(name: &str, max_bytes: usize) -> String {

@@ -11,6 +11,7 @@ use super::{
     attempts::Verdict,
     job_index::JobIndex,
     job_status::{JobRun, JobStatus},
+    last_run,
     last_seen::LastSeen,
     pause_record::PauseRecord,
     status::{Progress, Start, Status},
@@ -23,19 +24,14 @@ use crate::{
     error::lock_error::{InvalidOption, LockError},
     kinds::{keyed::KeyLock, value::LockValue},
     locker::locker::Locker,
-    model::{
-        holder::Owner,
-        key::name::{IntoKey, Key},
-    },
+    model::key::name::{IntoKey, Key},
     policy::{options::Ttl, part::Part},
 };
 
 /// How many jobs a listing reads concurrently.
 const CONCURRENT_READS: usize = 32;
-/// Each of an owner's three names is truncated to this many characters, so that all fit into one stored value.
-const MAX_NAME: usize = 256;
 
-/// The history and the pause of a job that runs by [`Locker::once`] or on a schedule. Made by [`Locker::job`].
+/// What the store knows about a job that runs by [`Locker::once`] or on a schedule. Made by [`Locker::job`].
 ///
 /// # Examples
 ///
@@ -59,7 +55,7 @@ const MAX_NAME: usize = 256;
 pub struct Job(pub(super) KeyLock);
 
 impl Locker {
-    /// Returns the job `key`, to read its history or to pause it.
+    /// Returns the job `key`, to read its status or to pause it.
     pub fn job(&self, key: impl IntoKey) -> Job {
         Job(self.key(key))
     }
@@ -153,11 +149,11 @@ impl Job {
         let Status { running, progress, failure, .. } = status;
         let Progress { period, failed_attempts } = if running.is_some() { progress } else { Progress::default() };
         let period = (period > 0).then(|| Duration::from_millis(period));
-        // A stored job may have a failure only in the details of its last run, and not in its status.
-        let is_only_in_details =
+        // A stored job may have a failure only in its last run, and not in its status.
+        let is_only_in_last_run =
             |run: &JobRun| run.failed && failure.as_ref().is_none_or(|it| time_of(it.start.tick) < run.tick);
         let is_failing =
-            failure.as_ref().is_some_and(|it| it.is_last) || last_run.as_ref().is_some_and(is_only_in_details);
+            failure.as_ref().is_some_and(|it| it.is_last) || last_run.as_ref().is_some_and(is_only_in_last_run);
         let running = running.map(Into::into);
         let last_failure = failure.map(Into::into);
         let has_run = last_run.is_some() || running.is_some() || last_failure.is_some();
@@ -179,8 +175,8 @@ impl Job {
 
     async fn run_of(&self, latest: Option<u64>) -> Result<Option<JobRun>, LockError> {
         let Some(tick) = latest.map(time_of) else { return Ok(None) };
-        let details = self.details()?.get().await?;
-        let run = details.as_deref().and_then(JobRun::read).filter(|run| run.tick == tick);
+        let text = self.last_run_value()?.get().await?;
+        let run = text.as_deref().and_then(JobRun::read).filter(|run| run.tick == tick);
         Ok(Some(run.unwrap_or(JobRun { tick, ended: None, took: None, owner: None, failed: false })))
     }
 
@@ -196,11 +192,11 @@ impl Job {
     /// If this future is dropped, the tick may be removed or not.
     pub async fn forget(&self, tick: SystemTime) -> Result<bool, LockError> {
         let was_done = self.record()?.remove(number_of(tick)?).await?;
-        let details = self.details()?;
-        // Ignore errors from here on: the details of a tick that is not done are never shown.
-        let text = details.get().await.ok().flatten();
+        let value = self.last_run_value()?;
+        // Ignore errors from here on: the last run is never shown for a tick that is not done.
+        let text = value.get().await.ok().flatten();
         if let Some(text) = text.filter(|text| JobRun::read(text).is_some_and(|run| run.tick == tick)) {
-            _ = details.delete_if(When::Equal(text)).await;
+            _ = value.delete_if(When::Equal(text)).await;
         }
         Ok(was_done)
     }
@@ -213,7 +209,7 @@ impl Job {
     ///
     /// # Cancel safety
     ///
-    /// If this future is dropped, a part of the history may remain. Repeat the call.
+    /// If this future is dropped, some of the job's values may remain. Repeat the call.
     pub async fn forget_all(&self) -> Result<bool, LockError> {
         let pause_value = self.pause_value()?;
         let (pauses, status) = try_join(pause_value.get(), self.stored_status()).await?;
@@ -223,18 +219,18 @@ impl Job {
         }
         // Read first: if the deletion is sent twice, its reply may say that there was nothing to delete.
         let had_ticks = self.ticks().await?.exist() | self.record()?.0.delete_if(When::Always).await?;
-        let history = async {
-            // Remove the index entry first, so that a concurrent run cannot leave details that the index does not list.
+        let other_values = async {
+            // Remove the index entry first, so that a concurrent run cannot leave values that the index does not list.
             self.index()?.remove(self.0.wanted()?.0.name()).await?;
-            self.details()?.delete_if(When::Always).await?;
+            self.last_run_value()?.delete_if(When::Always).await?;
             if let Some(ended) = pauses {
                 pause_value.delete_if(When::Equal(ended)).await?;
             }
             self.value("status")?.delete_if(When::Always).await
         };
-        history
+        other_values
             .await
-            .map_err(|error| error.in_doubt("the ticks were forgotten, but part of the history may remain"))?;
+            .map_err(|error| error.in_doubt("the ticks were forgotten, but other values of the job may remain"))?;
         Ok(had_ticks || status.times.is_some())
     }
 
@@ -303,16 +299,22 @@ impl Job {
         }
     }
 
-    /// Stores the details of a run that has just ended, unless a later tick is done.
-    pub(super) async fn describe(&self, tick: u64, ended: u64, took: Duration, failed: bool) -> Result<(), LockError> {
-        let details = self.details()?;
-        let text = write(tick, ended, took, failed, &self.0.wanted()?.1.owner);
-        match details.get().await?.as_deref().and_then(JobRun::read) {
+    /// Stores a run that has just ended as the last run, unless a later tick is done.
+    pub(super) async fn note_last_run(
+        &self,
+        tick: u64,
+        ended: u64,
+        took: Duration,
+        failed: bool,
+    ) -> Result<(), LockError> {
+        let value = self.last_run_value()?;
+        let text = last_run::write(tick, ended, took, failed, &self.0.wanted()?.1.owner);
+        match value.get().await?.as_deref().and_then(JobRun::read) {
             None => self.add_to_index().await?,
             Some(later) if later.tick > time_of(tick) && self.ticks().await?.latest() != Some(tick) => return Ok(()),
             Some(_) => {}
         }
-        details.set(text, Ttl::Never).await
+        value.set(text, Ttl::Never).await
     }
 
     pub(super) async fn stored_status(&self) -> Result<Status, LockError> {
@@ -335,8 +337,7 @@ impl Job {
         self.value("ticks").map(Record)
     }
 
-    /// Returns the value that describes the last run.
-    fn details(&self) -> Result<LockValue, LockError> {
+    fn last_run_value(&self) -> Result<LockValue, LockError> {
         self.value("last")
     }
 
@@ -350,32 +351,7 @@ impl Job {
     }
 }
 
-/// Serializes the details of a run. The format is frozen: one field per line, with times in ms. Later versions may add
-/// lines.
-fn write(tick: u64, ended: u64, took: Duration, failed: bool, owner: &Owner) -> String {
-    let line = |name: &str| name.chars().take(MAX_NAME).collect::<String>().replace(char::is_control, "\u{fffd}");
-    let [name, host, application] = [owner.name(), owner.host(), owner.application()].map(line);
-    let took = took.as_millis();
-    let outcome = if failed { "failed" } else { "done" };
-    let pid = owner.pid();
-    format!("{tick}\n{ended}\n{took}\n{outcome}\n{pid}\n{name}\n{host}\n{application}\n")
-}
-
-impl JobRun {
-    fn read(text: &str) -> Option<Self> {
-        let mut lines = text.lines();
-        let mut number = || lines.next()?.parse::<u64>().ok();
-        let tick = time_of(number()?);
-        let ended = time_of(number()?);
-        let took = Duration::from_millis(number()?);
-        let failed = lines.next()? == "failed";
-        let pid = lines.next()?.parse().ok()?;
-        let owner = Owner::recorded(lines.next()?, lines.next()?, pid, lines.next()?);
-        Some(JobRun { tick, ended: Some(ended), took: Some(took), owner: Some(owner), failed })
-    }
-}
-
-/// Parses `text` as the status, the pauses, the details and the ticks of a job. Checks that the first three survive a
+/// Parses `text` as the status, the pauses, the last run and the ticks of a job. Checks that the first three survive a
 /// round trip.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(text: &str) {
@@ -391,30 +367,6 @@ pub fn fuzz(text: &str) {
     _ = status.failure.map(super::job_status::JobFailure::from);
 
     let Some(JobRun { tick, took: Some(took), owner: Some(owner), failed, .. }) = JobRun::read(text) else { return };
-    let again = JobRun::read(&write(number_of(tick).unwrap_or(0), 0, took, failed, &owner));
+    let again = JobRun::read(&last_run::write(number_of(tick).unwrap_or(0), 0, took, failed, &owner));
     assert_eq!(again.map(|run| (run.tick, run.took, run.failed)), Some((tick, Some(took), failed)));
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::backend::value_store::check_value;
-
-    #[test]
-    fn format() {
-        let owner = Owner::recorded("billing@web-3:4711", "web-3", 4711, "billing");
-        let text = write(1_797_490_800_000, 1_797_490_812_345, Duration::from_secs(12), false, &owner);
-        assert_eq!(text, "1797490800000\n1797490812345\n12000\ndone\n4711\nbilling@web-3:4711\nweb-3\nbilling\n");
-        assert_eq!(JobRun::read(&format!("{text}a later field\n")).unwrap().owner, Some(owner));
-        assert_eq!(JobRun::read("17\n"), None);
-    }
-
-    #[test]
-    fn any_owner_fits() {
-        let name = format!("a\nb{}", "\u{10ffff}".repeat(5000));
-        let text = write(u64::MAX, 7, Duration::from_secs(1), true, &Owner::recorded(&name, &name, u32::MAX, ""));
-        check_value(&text).unwrap();
-        let run = JobRun::read(&text).unwrap();
-        assert!(run.failed && run.owner.unwrap().host().starts_with("a\u{fffd}b"));
-    }
 }

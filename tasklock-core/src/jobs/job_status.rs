@@ -65,7 +65,7 @@ pub struct PastRun {
 
 /// The run of a job for its latest tick that is done.
 ///
-/// Only the tick is known if the run's details were not stored, for example because the store failed at its end. This is
+/// Only the tick is known if the run was not stored, for example because the store failed at its end. This is
 /// also so for an [`at_most_once`](crate::locks::OnceKey::at_most_once) job that has not ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]

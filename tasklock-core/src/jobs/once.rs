@@ -294,7 +294,7 @@ impl OnceKey {
         Ok((rules, delay))
     }
 
-    /// Returns the latest tick that is done, or `None` if there is none. [`Locker::job`] has the details of its run.
+    /// Returns the latest tick that is done, or `None` if there is none. [`Locker::job`] also describes its run.
     ///
     /// # Errors
     ///

@@ -14,7 +14,7 @@ use crate::backend::value_store::MAX_VALUE_BYTES;
 
 const MAX_RUNS: usize = 10;
 /// With this limit, the latest run always fits beside the other lines of a status.
-const MAX_NAME: usize = 64;
+const MAX_OWNER_BYTES: usize = 64;
 
 /// The runs, oldest first, each with the low bits of its ID.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -38,7 +38,7 @@ impl PastRuns {
 
     /// Adds a run, or replaces what is known about it.
     pub(super) fn note(&mut self, id: u64, run: PastRun) {
-        let run = PastRun { owner_name: short_field(&run.owner_name, MAX_NAME), ..run };
+        let run = PastRun { owner_name: short_field(&run.owner_name, MAX_OWNER_BYTES), ..run };
         match self.0.iter_mut().find(|(known, _)| *known == id as u32) {
             Some((_, known)) => *known = run,
             None => self.0.push((id as u32, run)),

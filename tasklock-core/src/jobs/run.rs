@@ -20,7 +20,7 @@
 //! is never dropped in silence: the run acquires the lock again to settle it, or ends with an error that names the
 //! tick.
 //!
-//! The history of starts, ends and failures can delay or prevent a run, but never makes a tick count as done: see
+//! The status can delay or prevent a run, but never makes a tick count as done: see
 //! `obstacles`.
 //!
 //! # The calls of one run
@@ -33,12 +33,12 @@
 //! | read and write the status | shows the run, and keeps the last failure |
 //! | write the ticks | records the tick |
 //! | write the status | shows the end |
-//! | read and write the details | describes the run, unless a later tick is done |
+//! | read and write the last run | describes the run, unless a later tick is done |
 //! | release | |
 //!
 //! The first run of a job also creates the record of ticks, and adds the job to the index.
 
-mod history;
+mod notes;
 mod obstacles;
 mod tick_record;
 mod under_lock;

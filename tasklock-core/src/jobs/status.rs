@@ -41,7 +41,7 @@ pub(super) struct Start {
     pub(super) owner: Owner,
 }
 
-/// Details of the run in progress. They are stored on a separate line, which may be missing.
+/// How far the run in progress has come. This is stored on a separate line, which may be missing.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub(super) struct Progress {
     /// The length of the period in ms, or 0 if the tick is not a period.

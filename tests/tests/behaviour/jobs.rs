@@ -146,7 +146,7 @@ async fn a_tick_is_done_even_without_its_details() {
     assert_eq!(status(&lock).await.last_failure, None);
     let run = lock.job("report").last_run().await.unwrap().unwrap();
     assert_eq!((run.tick, run.owner, run.took), (tick(2), None, None));
-    assert_eq!(log.count("could not record the details of this run"), 1);
+    assert_eq!(log.count("could not record the end of this run"), 1);
 }
 
 #[tokio::test]

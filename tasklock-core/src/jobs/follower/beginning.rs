@@ -155,7 +155,7 @@ impl Follower<'_> {
         };
         let (changed, pauses) = join(job.change_status(&LastSeen::default(), false, store_times), job.pauses()).await;
         let (status, mismatch) = match changed {
-            // A job can run without its history.
+            // A job can run without its status.
             Err(error) if !error.is_retryable() => Default::default(),
             outcome => outcome??,
         };

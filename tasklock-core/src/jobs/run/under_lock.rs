@@ -76,7 +76,7 @@ impl Run<'_> {
             }
             Ok(known) => {
                 let withdraw =
-                    async { Ok(self.write_history("end", || self.job.withdraw(&self.seen_status, &start)).await) };
+                    async { Ok(self.write_note("end", || self.job.withdraw(&self.seen_status, &start)).await) };
                 _ = while_held(guard.lease(), withdraw).await;
                 RunPhase::Ended(self.ending_of(known))
             }
@@ -119,7 +119,7 @@ impl Run<'_> {
         drop(guard);
         let lost = held.err().unwrap_or(LockError::ShutDown);
         // Store the failure only after `max_hold`. After any other loss the store may be down, and a start without an
-        // end already shows the failure in the history.
+        // end already shows the failure in the status.
         if matches!(lost, LockError::Lost { reason: LossReason::MaxHold, .. }) {
             let verdict = Verdict { cause: FailureCause::MaxHold, is_unfinished: false };
             let released = Box::pin(driver.until_delayed_release(&lease.0));

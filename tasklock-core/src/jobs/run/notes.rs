@@ -1,4 +1,4 @@
-//! Writes the start, the failures and the end of a run for `tasklock jobs`. If such a write fails, the run only warns.
+//! Notes the start, the failures and the end of a run, in the status and as the last run. If that fails, the run only warns.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ use crate::{
     },
 };
 
-/// How long to retry a write of the history. The job can run without it, so it must not delay the job for long.
-const HISTORY_PATIENCE: Duration = Duration::from_secs(3);
+/// How long to retry a note. The job can run without it, so it must not delay the job for long.
+const NOTE_PATIENCE: Duration = Duration::from_secs(3);
 
 impl Run<'_> {
     /// Stores the start of this run, unless the status has an obstacle.
@@ -48,7 +48,7 @@ impl Run<'_> {
         };
         // A status may remain from a deleted job, so a missing record of ticks also marks the job as new.
         let is_new = !ticks.exist();
-        match self.write_history("start", || self.job.change_status(&self.seen_status, is_new, &begin)).await {
+        match self.write_note("start", || self.job.change_status(&self.seen_status, is_new, &begin)).await {
             Some(Err(obstacle)) => return Ok(Err(obstacle)),
             Some(Ok(Some(mismatch))) => (self.context.warn)(mismatch),
             Some(Ok(None)) | None => {}
@@ -71,13 +71,11 @@ impl Run<'_> {
     }
 
     pub(super) async fn note_failed_attempts(&self, start: &Start, count: u32) {
-        self.write_history_after_job("failed attempts", || {
-            self.job.note_failed_attempts(&self.seen_status, start, count)
-        })
-        .await;
+        self.write_note_after_job("failed attempts", || self.job.note_failed_attempts(&self.seen_status, start, count))
+            .await;
     }
 
-    /// Records the tick after a success, unless `at_most_once` already has, and adds the end of the run to the history.
+    /// Records the tick after a success, unless `at_most_once` already has, and notes the end of the run.
     /// Fails only if recording the tick fails.
     pub(super) async fn conclude(
         &self,
@@ -92,36 +90,36 @@ impl Run<'_> {
         let is_done = failure.is_none() || self.rules.at_most_once;
         let note = || async move {
             self.job.note_end(&self.seen_status, start, ended, failure).await?;
-            if is_done { self.job.describe(self.tick, ended, took, failure.is_some()).await } else { Ok(()) }
+            if is_done { self.job.note_last_run(self.tick, ended, took, failure.is_some()).await } else { Ok(()) }
         };
-        self.write_history_after_job("details", note).await;
+        self.write_note_after_job("end", note).await;
         Ok(())
     }
 
-    /// Like `write_history`, with one extra attempt first. The connection may have died during the job, and the call
+    /// Like `write_note`, with one extra attempt first. The connection may have died during the job, and the call
     /// that discovers this must not use up the time for retries.
-    async fn write_history_after_job<F: Future<Output = Result<(), LockError>>>(
+    async fn write_note_after_job<F: Future<Output = Result<(), LockError>>>(
         &self,
         part: &str,
         mut write: impl FnMut() -> F,
     ) {
         match write().await {
             Ok(()) => {}
-            Err(error) if error.is_retryable() => _ = self.write_history(part, write).await,
-            Err(error) => self.warn_of_history(part, &error),
+            Err(error) if error.is_retryable() => _ = self.write_note(part, write).await,
+            Err(error) => self.warn_of_note(part, &error),
         }
     }
 
-    pub(super) async fn write_history<T, F: Future<Output = Result<T, LockError>>>(
+    pub(super) async fn write_note<T, F: Future<Output = Result<T, LockError>>>(
         &self,
         part: &str,
         write: impl FnMut() -> F,
     ) -> Option<T> {
-        let written = RetryRule::fail_fast().for_outage(HISTORY_PATIENCE).repeat(write).await;
-        written.map_err(|error| self.warn_of_history(part, &error)).ok()
+        let written = RetryRule::fail_fast().for_outage(NOTE_PATIENCE).repeat(write).await;
+        written.map_err(|error| self.warn_of_note(part, &error)).ok()
     }
 
-    fn warn_of_history(&self, part: &str, error: &LockError) {
+    fn warn_of_note(&self, part: &str, error: &LockError) {
         self.warn(format!("could not record the {part} of this run: {error}"));
     }
 }
