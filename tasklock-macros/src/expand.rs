@@ -4,7 +4,7 @@
 //! async fn f(team: u32) -> R {
 //!     let key = KeyBuilder::new().text("team=").value(team.as_lock_key()).finish(); // borrows the arguments
 //!     let lock = key_lock(locker(), key);
-//!     let held = lock.synchronized_with(move |lease| async move { body }).await; // moves them into the body
+//!     let held = lock.into_synchronized(move |lease| async move { body }).await; // moves them into the body
 //!     held.unwrap_or_else(<R as Outcome>::refused)
 //! }
 //! ```

@@ -123,7 +123,7 @@ impl AllKeys {
         unless_held(self.try_acquire().await)
     }
 
-    synchronized!(self, (&self), Vec<Lease>);
+    synchronized!(Vec<Lease>);
 
     pub(crate) fn locker(&self) -> Result<&Locker, LockError> {
         self.target.locker()

@@ -118,7 +118,7 @@ impl AnyKey {
         unless_held(self.try_acquire().await)
     }
 
-    synchronized!(self, (&self), Lease);
+    synchronized!(Lease);
 
     pub(crate) fn locker(&self) -> Result<&Locker, LockError> {
         self.target.locker()

@@ -120,7 +120,7 @@ impl Locker {
         let body = Box::pin(body);
         async move {
             check_body::<F>()?;
-            self.key(key).synchronized_with(|_| body).await
+            self.key(key).into_synchronized(|_| body).await
         }
     }
 
@@ -171,7 +171,7 @@ impl Locker {
         let body = Box::pin(body);
         async move {
             check_body::<F>()?;
-            self.key(key).synchronized_detached_with(|_| body).await
+            self.key(key).into_detached(|_| body).await
         }
     }
 
@@ -261,7 +261,7 @@ impl Locker {
         F: FnOnce(Lease) -> Fut,
         Fut: Future,
     {
-        self.key(key).synchronized_with(body).await
+        self.key(key).into_synchronized(body).await
     }
 
     /// Creates a lock on `key`, to set options or to use the lock several times.
@@ -353,7 +353,7 @@ impl KeyLock {
         unless_held(self.try_acquire().await)
     }
 
-    synchronized!(self, (self), Lease);
+    synchronized!(Lease);
 
     fn effective_options<'a>(&'a self, locker: &'a Locker) -> &'a Arc<Options> {
         self.options.as_ref().unwrap_or(locker.options())

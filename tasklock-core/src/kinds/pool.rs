@@ -159,7 +159,7 @@ impl Pool {
         unless_held(self.try_acquire().await)
     }
 
-    synchronized!(self, (&self), Lease);
+    synchronized!(Lease);
 
     /// Replaces all members of the pool, in one atomic step. Other clients see either the old members or the new ones,
     /// never a mixture.

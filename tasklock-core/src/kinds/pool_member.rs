@@ -117,7 +117,7 @@ impl PoolMember {
         self.pool.acquire_if_free().await
     }
 
-    synchronized!(self, (&self), Lease);
+    synchronized!(Lease);
 
     /// Returns the holder of this member. [`LockState::availability`] says whether the member will be free in time.
     ///

@@ -125,7 +125,7 @@ impl ReentrantKey {
         unless_held(self.try_acquire().await)
     }
 
-    synchronized!(self, (&self), Lease);
+    synchronized!(Lease);
 
     pub(crate) fn locker(&self) -> Result<&Locker, LockError> {
         self.lock.locker()

@@ -22,8 +22,8 @@ impl RequestLock {
         Fut: Future<Output: Send + 'static> + Send + 'static,
     {
         match self.on_disconnect {
-            OnDisconnect::Cancel => self.lock.synchronized_with(body).await,
-            OnDisconnect::Finish => self.lock.synchronized_detached_with(body).await,
+            OnDisconnect::Cancel => self.lock.into_synchronized(body).await,
+            OnDisconnect::Finish => self.lock.into_detached(body).await,
         }
     }
 }

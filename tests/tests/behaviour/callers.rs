@@ -7,11 +7,17 @@
 //! Callbacks that we box at once, such as those of the tower layer, cannot have that fault. Neither can the blocking API.
 
 use std::{
+    borrow::Cow,
     error::Error,
+    sync::Arc,
     time::{Duration, UNIX_EPOCH},
 };
 
-use futures_util::{FutureExt as _, StreamExt as _, TryFutureExt as _, future::join_all, stream};
+use futures_util::{
+    FutureExt as _, StreamExt as _, TryFutureExt as _,
+    future::{join_all, try_join_all},
+    stream,
+};
 use tasklock::{LockError, Locker, MemoryLock, synchronized};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -87,17 +93,40 @@ macro_rules! kinds {
                 $kind.try_synchronized_detached(wrapped!(has_run, &NAMES));
                 $kind.try_synchronized_detached_with(|_| wrapped!(has_run, &NAMES));
             }
+
+            // A lock may be a field behind a reference, or a temporary value that ends before its future.
+            let $lock = locker().await;
+            let service = &($kind,);
+            service.0.synchronized(async {}).await.unwrap();
+            let calls = (0..2).map(|number| $kind.synchronized(async move { number }));
+            assert_eq!(try_join_all(calls).await.unwrap(), [0, 1]);
+            tokio::select! {
+                biased;
+                outcome = $kind.synchronized_with(async |_| ()) => outcome.unwrap(),
+                _ = $kind.try_synchronized_detached(async {}) => {}
+            }
         }
     )+};
 }
 
 kinds! {
     one_key: |lock| lock.key("job");
+    semaphore: |lock| lock.semaphore("job", 2);
     all_keys: |lock| lock.all(["a", "b"]);
     any_key: |lock| lock.any(["a", "b"]);
     reentrant_key: |lock| lock.reentrant("job", "owner");
     pool: |lock| lock.pool("pool");
     pool_member: |lock| lock.pool("pool").member("a");
+}
+
+#[tokio::test]
+async fn references_to_text_are_keys() {
+    let lock = locker().await;
+    let names: &[&str] = &NAMES;
+    let tenant = Arc::<str>::from("a");
+    let _guards = lock.all(names).acquire().await.unwrap();
+    assert!(lock.acquire_if_free(&tenant).await.unwrap().is_none());
+    assert!(lock.any(&[Cow::from("a")]).acquire_if_free().await.unwrap().is_none());
 }
 
 #[synchronized(key = "job")]

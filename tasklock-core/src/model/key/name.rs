@@ -239,7 +239,8 @@ macro_rules! text_into_key {
         }
     )*};
 }
-text_into_key!(&str, String, &String, Cow<'_, str>, Arc<str>, Box<str>);
+text_into_key!(&str, String, Cow<'_, str>, Arc<str>, Box<str>);
+text_into_key!(&&str, &String, &&String, &Cow<'_, str>, &Arc<str>, &Box<str>);
 
 impl IntoKey for Key {
     fn into_key(self) -> Result<Key, InvalidKey> {
