@@ -328,7 +328,7 @@ impl Observer for Seen {
             Observed::Waiting { key, .. } => format!("waiting {key}"),
             Observed::Acquired { key, .. } => format!("acquired {key}"),
             Observed::TimedOut { key, .. } => format!("timed out {key}"),
-            Observed::Renewed { key, error } => format!("renewed {key} {}", error.is_none()),
+            Observed::Renewed { key, error, .. } => format!("renewed {key} {}", error.is_none()),
             Observed::Lost { key, reason, .. } => format!("lost {key} {reason:?}"),
             Observed::Released { key, outcome, .. } => format!("released {key} {outcome:?}"),
             other => format!("{other:?}"),

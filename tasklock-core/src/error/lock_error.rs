@@ -54,6 +54,7 @@ fn alternative_to(what: &str) -> &'static str {
 pub enum LockError {
     /// Another holder has the lock, and the call does not wait.
     #[error("{:?} is held{}", key.name(), by(.holder))]
+    #[non_exhaustive]
     Held {
         /// The lock.
         key: Key,
@@ -62,6 +63,7 @@ pub enum LockError {
     },
     /// The lock was not free within `wait`, or within the allowed attempts.
     #[error("{:?} was not free within {waited:.1?}: held{}", key.name(), by(.holder))]
+    #[non_exhaustive]
     Timeout {
         /// The lock.
         key: Key,
@@ -71,7 +73,8 @@ pub enum LockError {
         holder: Option<Arc<Holder>>,
     },
     /// The caller no longer has the lock.
-    #[error("lost {:?} (token {token}): {}", key.name(), explain(*.reason, key.loss()))]
+    #[error("lost {:?} (token {token}): {}", key.name(), explain(*.reason, .cause.as_ref()))]
+    #[non_exhaustive]
     Lost {
         /// The lock.
         key: Key,
@@ -80,9 +83,12 @@ pub enum LockError {
         token: FencingToken,
         /// The reason of the loss.
         reason: LossReason,
+        /// What has kept the lease from being renewed, if that is known. The message shows it in place of `reason`.
+        cause: Option<Arc<str>>,
     },
     /// The calling body already holds the lock, and would wait for itself.
     #[error("this task already holds {:?} and would wait for itself forever: lock it only in the outermost call", key.name())]
+    #[non_exhaustive]
     WouldDeadlock {
         /// The lock.
         key: Key,
@@ -101,6 +107,7 @@ pub enum LockError {
     },
     /// The pool has no member with this name.
     #[error("the pool {:?} has no member {member:?}: `Pool::extend` adds one", pool.name())]
+    #[non_exhaustive]
     NoMember {
         /// The pool.
         pool: Key,
@@ -122,6 +129,7 @@ pub enum LockError {
     InvalidUrl(#[from] InvalidUrl),
     /// The backend does not support the call, or does not meet the [`Demand`](crate::Demand) of the locker.
     #[error("the {backend} store does not support {what}: {}", alternative_to(.what))]
+    #[non_exhaustive]
     Unsupported {
         /// The name of the backend.
         backend: &'static str,
@@ -153,6 +161,7 @@ pub enum LockError {
     #[error(
         "a blocking call here would stall other tasks: await `{instead}`, or make the call in `tokio::task::spawn_blocking`"
     )]
+    #[non_exhaustive]
     WouldBlock {
         /// The asynchronous call to use instead.
         instead: &'static str,

@@ -41,8 +41,12 @@ impl Lease {
     /// ```
     #[must_use]
     pub fn check_error(&self, sqlstate: &str) -> Option<LockError> {
-        let expired =
-            || LockError::Lost { key: self.key().clone(), token: self.fencing_token(), reason: LossReason::Expired };
+        let expired = || LockError::Lost {
+            key: self.key().clone(),
+            token: self.fencing_token(),
+            reason: LossReason::Expired,
+            cause: None,
+        };
         // This process may know more, for example that somebody has broken the lock.
         matches!(sqlstate, "TL001" | "40001").then(|| self.check().err().unwrap_or_else(expired))
     }

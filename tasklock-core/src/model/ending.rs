@@ -88,6 +88,6 @@ impl fmt::Display for LossCause {
 }
 
 /// Describes why a lease was lost, for errors and the log.
-pub(crate) fn explain(reason: LossReason, cause: Option<&LossCause>) -> String {
-    cause.map_or_else(|| reason.to_string(), LossCause::to_string)
+pub(crate) fn explain(reason: LossReason, cause: Option<impl fmt::Display>) -> String {
+    cause.map_or_else(|| reason.to_string(), |cause| cause.to_string())
 }

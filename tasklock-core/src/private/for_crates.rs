@@ -93,7 +93,7 @@ pub async fn break_if_token(
 #[must_use]
 pub fn why_not_kept(lease: &crate::locker::lease::Lease) -> String {
     match (lease.check(), lease.0.renewal_error()) {
-        (Err(LockError::Lost { key, reason, .. }), _) => crate::model::ending::explain(reason, key.loss()),
+        (Err(LockError::Lost { reason, cause, .. }), _) => crate::model::ending::explain(reason, cause),
         (_, Some(error)) => format!("the last renewal failed: {error}"),
         _ => "no renewal completed in time, because the store is slow or this process was paused".to_owned(),
     }

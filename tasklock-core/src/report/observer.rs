@@ -33,7 +33,7 @@ use crate::{
 /// impl Observer for SlowWaits {
 ///     fn observe(&self, event: &Observed<'_>) {
 ///         match event {
-///             Observed::AcquireEnded { keys, waited, outcome } if waited.as_secs() >= 1 => {
+///             Observed::AcquireEnded { keys, waited, outcome, .. } if waited.as_secs() >= 1 => {
 ///                 eprintln!("{keys:?}: {outcome:?} after {waited:?}");
 ///             }
 ///             _ => {}
@@ -70,6 +70,7 @@ pub trait Observer: Send + Sync + 'static {
 #[non_exhaustive]
 pub enum Observed<'a> {
     /// An acquisition found the lock held, and waits.
+    #[non_exhaustive]
     Waiting {
         /// The lock.
         key: &'a Key,
@@ -78,6 +79,7 @@ pub enum Observed<'a> {
     },
     /// A task has acquired the lock. If the lease is lost before `acquire` returns, `Lost` follows. The same call then
     /// continues, and may report `Acquired` again.
+    #[non_exhaustive]
     Acquired {
         /// The lock.
         key: &'a Key,
@@ -87,6 +89,7 @@ pub enum Observed<'a> {
         token: FencingToken,
     },
     /// The wait for a key has ended with a timeout. `AcquireEnded` follows.
+    #[non_exhaustive]
     TimedOut {
         /// The lock.
         key: &'a Key,
@@ -94,6 +97,7 @@ pub enum Observed<'a> {
         waited: Duration,
     },
     /// A renewal has succeeded or failed.
+    #[non_exhaustive]
     Renewed {
         /// The lock.
         key: &'a Key,
@@ -101,6 +105,7 @@ pub enum Observed<'a> {
         error: Option<&'a BackendError>,
     },
     /// A task has lost the lock.
+    #[non_exhaustive]
     Lost {
         /// The lock.
         key: &'a Key,
@@ -110,6 +115,7 @@ pub enum Observed<'a> {
         reason: LossReason,
     },
     /// A task has released the lock.
+    #[non_exhaustive]
     Released {
         /// The lock.
         key: &'a Key,
@@ -119,6 +125,7 @@ pub enum Observed<'a> {
         outcome: ReleaseOutcome,
     },
     /// A task is done with the lock, but the store has not confirmed the release. The lease is left to expire.
+    #[non_exhaustive]
     NotReleased {
         /// The lock.
         key: &'a Key,
@@ -129,11 +136,13 @@ pub enum Observed<'a> {
     },
     /// A task has started to acquire a lock of any kind, with or without waiting. A call with an invalid key or option
     /// has no events.
+    #[non_exhaustive]
     AcquireStarted {
         /// The lock or the pool; several keys after `all` or `any`.
         keys: &'a [Key],
     },
     /// The call that reported `AcquireStarted` has returned, or was dropped.
+    #[non_exhaustive]
     AcquireEnded {
         /// The keys of `AcquireStarted`.
         keys: &'a [Key],
@@ -143,6 +152,7 @@ pub enum Observed<'a> {
         outcome: AcquireOutcome,
     },
     /// A call to the store has failed. tasklock may retry it.
+    #[non_exhaustive]
     StoreFailed {
         /// The lock, unless the operation is `other`.
         key: Option<&'a Key>,
@@ -152,11 +162,13 @@ pub enum Observed<'a> {
         error: &'a BackendError,
     },
     /// A task has called a job for one tick. The job may be done already.
+    #[non_exhaustive]
     JobStarted {
         /// The job.
         key: &'a Key,
     },
     /// The call that reported `JobStarted` has returned, or was dropped.
+    #[non_exhaustive]
     JobEnded {
         /// The job.
         key: &'a Key,
@@ -166,6 +178,7 @@ pub enum Observed<'a> {
         outcome: JobOutcome,
     },
     /// A tick is due, but the job for an earlier tick has not ended. A schedule reports this at most once a minute.
+    #[non_exhaustive]
     JobOverdue {
         /// The job.
         key: &'a Key,
@@ -173,11 +186,13 @@ pub enum Observed<'a> {
         tick: SystemTime,
     },
     /// This process has become a candidate in an election.
+    #[non_exhaustive]
     CampaignStarted {
         /// The election.
         key: &'a Key,
     },
     /// This process leads.
+    #[non_exhaustive]
     TermStarted {
         /// The election.
         key: &'a Key,
@@ -185,6 +200,7 @@ pub enum Observed<'a> {
         token: FencingToken,
     },
     /// This process no longer leads.
+    #[non_exhaustive]
     TermEnded {
         /// The election.
         key: &'a Key,
@@ -192,6 +208,7 @@ pub enum Observed<'a> {
         led: Duration,
     },
     /// Bodies wait for each other's locks. A process reports each deadlock in which it takes part at most once.
+    #[non_exhaustive]
     Deadlock {
         /// The lock that a task of this process waits for.
         key: &'a Key,
@@ -199,11 +216,13 @@ pub enum Observed<'a> {
         cycle: &'a [Blocked],
     },
     /// This process has begun to take part in the shards of a key.
+    #[non_exhaustive]
     ShardingStarted {
         /// The key of all shards.
         key: &'a Key,
     },
     /// This process owns a shard.
+    #[non_exhaustive]
     ShardStarted {
         /// The key of all shards.
         key: &'a Key,
@@ -213,6 +232,7 @@ pub enum Observed<'a> {
         token: FencingToken,
     },
     /// This process no longer owns a shard.
+    #[non_exhaustive]
     ShardEnded {
         /// The key of all shards.
         key: &'a Key,
@@ -222,6 +242,7 @@ pub enum Observed<'a> {
         owned: Duration,
     },
     /// The work of a shard has returned an error. It begins again after a pause.
+    #[non_exhaustive]
     ShardFailed {
         /// The key of all shards.
         key: &'a Key,
@@ -229,6 +250,7 @@ pub enum Observed<'a> {
         index: u32,
     },
     /// A detached body was dropped before it finished, because its runtime shut down.
+    #[non_exhaustive]
     BodyDropped {
         /// The lock of the body, or the last one of several.
         key: &'a Key,

@@ -166,7 +166,7 @@ impl Parking {
         let Lease(hold) = self.guard.lease();
         match hold.lost_error() {
             LockError::Lost { key, token, .. } if hold.is_before_deadline() => {
-                LockError::Lost { key, token, reason: self.guard.driver().reason_if_gone() }
+                LockError::Lost { key, token, reason: self.guard.driver().reason_if_gone(), cause: None }
             }
             error => error,
         }

@@ -128,7 +128,7 @@ async fn a_task_that_waits_for_its_own_lock_gets_an_error() {
     lock.synchronized("a", async {
         lock.synchronized("b", async {
             let error = lock.acquire("a").await.unwrap_err();
-            assert_matches!(&error, LockError::WouldDeadlock { key } if key.name() == "a");
+            assert_matches!(&error, LockError::WouldDeadlock { key, .. } if key.name() == "a");
             assert!(lock.synchronized("b", async {}).await.is_err());
             // A try never waits, so it is no deadlock. Another locker may use another store.
             assert!(lock.acquire_if_free("a").await.unwrap().is_none());

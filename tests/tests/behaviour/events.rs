@@ -42,7 +42,7 @@ impl Calls {
 impl Observer for Calls {
     fn observe(&self, event: &Observed<'_>) {
         self.0.lock().unwrap().push(match event {
-            Observed::AcquireStarted { keys } => format!("start {}", keys.len()),
+            Observed::AcquireStarted { keys, .. } => format!("start {}", keys.len()),
             Observed::AcquireEnded { keys, outcome, .. } => format!("end {} {outcome:?}", keys.len()),
             Observed::JobStarted { .. } => "job start".to_owned(),
             Observed::JobEnded { outcome, .. } => format!("job {outcome:?}"),

@@ -60,7 +60,7 @@ async fn each_kind_of_failure_is_seen_and_counted() {
         assert!(status.is_failing && status.running.is_none() && failure.start.owner.name() == "web-3", "{status:?}");
     };
     assert_eq!(lock.job("report").status().await.unwrap(), None);
-    let secret = || LockError::Unsupported { backend: "secret", what: "secret".to_owned() };
+    let secret = || LockError::from(tasklock::errors::InvalidOption::new("secret", "secret", "secret"));
     assert!(job.run_result(async { Err::<(), _>(secret()) }).await.is_err());
     expect(FailureCause::Error, 1).await;
     assert!(!format!("{:?}", status(&reader).await).contains("secret"));

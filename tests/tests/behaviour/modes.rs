@@ -24,7 +24,7 @@ fn without_modes() -> Locker {
 }
 
 fn unsupported<T>(outcome: Result<T, LockError>, what: &str) -> bool {
-    matches!(outcome, Err(LockError::Unsupported { backend: "script", what: lacks }) if lacks == what)
+    matches!(outcome, Err(LockError::Unsupported { backend: "script", what: lacks, .. }) if lacks == what)
 }
 
 #[tokio::test]

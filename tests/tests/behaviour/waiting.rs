@@ -31,7 +31,7 @@ async fn a_timeout_names_the_holder_and_the_time() {
     let start = Instant::now();
     let error = lock.key("job:7").wait(Duration::from_secs(100)).acquire().await.unwrap_err();
     assert!(start.elapsed() >= Duration::from_secs(100));
-    let LockError::Timeout { key, waited, holder } = &error else { panic!("{error}") };
+    let LockError::Timeout { key, waited, holder, .. } = &error else { panic!("{error}") };
     assert_eq!((key.name(), waited.as_secs()), ("job:7", 100));
     assert_eq!(holder.as_ref().unwrap().owner.name(), "worker-3");
     assert!(holder.as_ref().unwrap().held.unwrap() >= Duration::from_secs(100), "{holder:?}");

@@ -7,8 +7,6 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use crate::model::ending::LossCause;
-
 const MAX_NAME: usize = 512;
 const MAX_PREFIX: usize = 64;
 
@@ -37,9 +35,6 @@ struct Parts {
     text: Box<str>,
     name_at: u32,
     pool: bool,
-    /// Why the lease was lost. Only set in the key of a `LockError::Lost`, for its message: a new field in that variant
-    /// would break users' `match` patterns.
-    loss: Option<Arc<LossCause>>,
     /// Calculated once, because every acquisition needs it several times. The seed is random for each process.
     hash: u64,
 }
@@ -100,24 +95,13 @@ impl Key {
         Self::from_parts(format!("{}\n{name}", self.0.text), self.0.name_at)
     }
 
-    pub(crate) fn with_loss(mut self, cause: Option<LossCause>) -> Self {
-        if cause.is_some() || self.0.loss.is_some() {
-            Arc::make_mut(&mut self.0).loss = cause.map(Arc::new);
-        }
-        self
-    }
-
-    pub(crate) fn loss(&self) -> Option<&LossCause> {
-        self.0.loss.as_deref()
-    }
-
     pub(crate) fn hash64(&self) -> u64 {
         self.0.hash
     }
 
     fn from_parts(text: String, name_at: u32) -> Self {
         let hash = HASHER.hash_one(&*text);
-        Key(Arc::new(Parts { text: text.into(), name_at, pool: false, loss: None, hash }))
+        Key(Arc::new(Parts { text: text.into(), name_at, pool: false, hash }))
     }
 
     /// Replaces the prefix.
@@ -155,9 +139,7 @@ impl fmt::Display for Key {
 
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self.as_str(), f)?;
-        // Include the cause of a loss, because users see this output when `main` returns `LockError::Lost`.
-        self.loss().map_or(Ok(()), |cause| write!(f, " ({cause})"))
+        fmt::Debug::fmt(self.as_str(), f)
     }
 }
 
@@ -273,6 +255,7 @@ pub enum InvalidKey {
     Empty,
     /// The name is too long.
     #[error("lock name {name} is {len} bytes long; the limit is {max}")]
+    #[non_exhaustive]
     TooLong {
         /// The beginning of the name.
         name: String,
@@ -283,6 +266,7 @@ pub enum InvalidKey {
     },
     /// The name contains a control character, which logs could not show.
     #[error("lock name {name} has the control character {found:?} at byte {at}; control characters are not allowed")]
+    #[non_exhaustive]
     Control {
         /// The beginning of the name.
         name: String,
@@ -293,12 +277,14 @@ pub enum InvalidKey {
     },
     /// The operation needs the key of a lock, and this is the key of a pool.
     #[error("{name} is the key of a pool, not of a lock; use it through `Locker::pool`")]
+    #[non_exhaustive]
     Pool {
         /// The beginning of the name.
         name: String,
     },
     /// The prefix is too long or contains other characters than `A-Z a-z 0-9 - _ . /`.
     #[error("prefix {prefix} is invalid: use at most {max} characters from A-Z a-z 0-9 - _ . /")]
+    #[non_exhaustive]
     Prefix {
         /// The beginning of the prefix.
         prefix: String,

@@ -95,7 +95,7 @@ async fn the_wait_with_the_first_limit_ends_with_a_timeout() {
         for (later, processes) in LATER.into_iter().flat_map(|later| [(later, 1), (later, 2)]) {
             let [(one, seen), (two, _)] = pair(processes, fails);
             let errors = errors([first(&one), later(&two)]).await;
-            let [Some(LockError::Timeout { key, waited, holder }), None] = &errors[..] else {
+            let [Some(LockError::Timeout { key, waited, holder, .. }), None] = &errors[..] else {
                 panic!("case {number}: {errors:?}");
             };
             assert!(key.name() == "b" && (S(2)..S(10)).contains(waited), "case {number}: {errors:?}");
