@@ -136,6 +136,7 @@ impl DynamoLock {
 
     /// Returns the number of locks that this client watches because another client holds them.
     #[must_use]
+    #[doc(hidden)]
     pub fn watched(&self) -> usize {
         self.locks.watched()
     }

@@ -61,6 +61,7 @@ impl KubernetesConfig {
     /// # Errors
     ///
     /// [`LockError::InvalidUrl`] if the address is invalid.
+    #[doc(hidden)]
     pub fn from_address(address: &mut Address) -> Result<Self, LockError> {
         address.scheme_of(&[Store::Kubernetes])?;
         address.refuse_fragment()?;

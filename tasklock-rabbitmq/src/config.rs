@@ -159,6 +159,7 @@ impl RabbitConfig {
 
     /// Returns the names that [`parameter`](RabbitConfig::parameter) accepts.
     #[must_use]
+    #[doc(hidden)]
     pub fn parameters(&self) -> &'static [&'static str] {
         &PARAMETERS
     }

@@ -90,8 +90,6 @@ mod error;
 mod layout;
 mod protocol;
 
-pub use lapin;
-
 pub use crate::{backend::RabbitLock, config::RabbitConfig, error::ChannelsInUse};
 
 /// The checks that the targets in `fuzz/` call.

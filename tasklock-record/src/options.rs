@@ -35,6 +35,7 @@ impl RecordOptions {
     /// # Errors
     ///
     /// [`InvalidUrl`] if a value is invalid.
+    #[doc(hidden)]
     pub fn from_address(address: &mut Address) -> Result<Self, InvalidUrl> {
         let defaults = Self::default();
         let clock_margin = address.take_duration("clock_margin")?.unwrap_or(defaults.clock_margin);

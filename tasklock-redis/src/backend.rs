@@ -10,7 +10,7 @@ mod list;
 pub(crate) mod lock;
 pub(crate) mod members;
 mod open;
-pub mod quorum;
+pub(crate) mod quorum;
 pub(crate) mod releases;
 pub(crate) mod replies;
 mod revoke;

@@ -105,6 +105,7 @@ impl S3Config {
     /// # Errors
     ///
     /// As [`from_url`](S3Config::from_url).
+    #[doc(hidden)]
     pub fn from_address(address: &mut Address) -> Result<Self, LockError> {
         address.scheme_of(&[Store::S3])?;
         address.refuse_fragment()?;

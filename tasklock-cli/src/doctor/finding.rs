@@ -1,7 +1,7 @@
 //! [`Finding`]: the result of one check, as text and as JSON.
 
 use serde_json::{Value, json};
-use tasklock::inspect::Unchecked;
+use tasklock::backend::Unchecked;
 
 use crate::{exit::Failure, output};
 

@@ -269,7 +269,7 @@ pub struct Extensions<'a> {
     pub pools: Option<&'a dyn PoolStore>,
     /// For `Locker::list`: lists the locks.
     pub list: Option<&'a dyn LockList>,
-    /// For `Locker::advice`: finds bad settings of the store.
+    /// For `Locker::findings`: finds bad settings of the store.
     pub checkup: Option<&'a dyn Checkup>,
     /// For `Locker::sweep`: deletes idle records.
     pub sweep: Option<&'a dyn Sweep>,

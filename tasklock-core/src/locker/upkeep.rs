@@ -7,34 +7,20 @@ use tokio_util::task::AbortOnDropHandle;
 use super::locker::Locker;
 use crate::{
     backend::{
-        checkup::{Advice, Findings},
+        checkup::Findings,
         erased::{DynLock, gone},
     },
     error::lock_error::LockError,
 };
 
 impl Locker {
-    /// Returns which settings of the store endanger locks, and what to change. Settings that cannot be read are skipped
-    /// here, and listed by [`findings`](Locker::findings).
+    /// Returns which settings of the store endanger locks, and what to change. The result also lists each check that the
+    /// store has rejected, with the permission that the check needs.
     ///
     /// # Errors
     ///
     /// [`LockError::Backend`] if the store fails, or does not answer within 10 s. [`LockError::ShutDown`] after a
     /// shutdown.
-    ///
-    /// # Cancel safety
-    ///
-    /// This future can be dropped at any time.
-    pub async fn advice(&self) -> Result<Vec<Advice>, LockError> {
-        Ok(self.findings().await?.advice)
-    }
-
-    /// Returns the [`advice`](Locker::advice), and each check that the store has rejected, with the permission that the
-    /// check needs.
-    ///
-    /// # Errors
-    ///
-    /// As [`advice`](Locker::advice).
     ///
     /// # Cancel safety
     ///

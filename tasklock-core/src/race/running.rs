@@ -71,6 +71,7 @@ impl Race {
     /// # Errors
     ///
     /// As [`start`](Race::start), which also says how to connect the clients.
+    #[doc(hidden)]
     pub fn start_stress(clients: impl IntoIterator<Item = Locker>) -> Result<Self, LockError> {
         Self::of(&Vec::from_iter(clients), Contest::ALL, Errors::AreExpected)
     }

@@ -20,9 +20,7 @@ use crate::{
 /// The user's settings for logs, observers and metrics.
 #[derive(Default)]
 pub(crate) struct Reporting {
-    /// Each call of `LockerBuilder::observer` replaces this observer.
-    pub(crate) observer: Option<Arc<dyn Observer>>,
-    pub(crate) added: Vec<Arc<dyn Observer>>,
+    pub(crate) observers: Vec<Arc<dyn Observer>>,
     /// Whether to log events at level `info`. Set by the environment variable `IS_DEBUG`.
     pub(crate) log_events: bool,
     pub(crate) redact: bool,
@@ -45,11 +43,11 @@ impl Audience {
     /// gone.
     #[cfg_attr(not(feature = "metrics"), allow(unused_variables))]
     pub(super) fn new(reporting: Reporting, backend: &'static str, if_gone: LossReason) -> Self {
-        let Reporting { observer, added, log_events, redact, .. } = reporting;
+        let Reporting { observers, log_events, redact, .. } = reporting;
         let log = log_events.then(|| Arc::new(Log { redact }) as Arc<dyn Observer>);
         Audience {
             backend,
-            observers: log.into_iter().chain(observer).chain(added).collect(),
+            observers: log.into_iter().chain(observers).collect(),
             #[cfg(feature = "metrics")]
             metrics: Metrics::new(backend, reporting.groups, redact, if_gone),
         }

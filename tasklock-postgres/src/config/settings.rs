@@ -129,6 +129,7 @@ impl PostgresConfig {
     ///
     /// - [`LockError::InvalidUrl`] if the parameter is unknown, or if its value is invalid.
     /// - [`LockError::InvalidOption`] if the value is out of range.
+    #[doc(hidden)]
     pub fn parameter(mut self, name: &str, value: &str) -> Result<Self, LockError> {
         match name {
             "connections" => {
@@ -161,6 +162,7 @@ impl PostgresConfig {
 
     /// Returns the names that [`parameter`](PostgresConfig::parameter) accepts.
     #[must_use]
+    #[doc(hidden)]
     pub fn parameters(&self) -> &'static [&'static str] {
         &ALL_PARAMETERS
     }

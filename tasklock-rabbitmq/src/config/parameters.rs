@@ -17,6 +17,7 @@ impl RabbitConfig {
     ///
     /// - [`LockError::InvalidUrl`] if the parameter is unknown, or if its value is invalid.
     /// - [`LockError::InvalidOption`] if the value is out of range.
+    #[doc(hidden)]
     pub fn parameter(mut self, name: &str, value: &str) -> Result<Self, LockError> {
         let shown = self.shown.clone();
         let time = || shown.duration(name, value);

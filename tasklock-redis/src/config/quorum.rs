@@ -122,6 +122,7 @@ impl QuorumConfig {
     ///
     /// - [`LockError::InvalidUrl`] if the parameter is unknown, or if its value is invalid.
     /// - [`LockError::InvalidOption`] if the value is out of range.
+    #[doc(hidden)]
     pub fn parameter(mut self, name: &str, value: &str) -> Result<Self, LockError> {
         let known = self.parameters();
         if !known.contains(&name) && !parameters::is_foreign(name) {
@@ -142,6 +143,7 @@ impl QuorumConfig {
 
     /// Returns the names that [`parameter`](QuorumConfig::parameter) accepts for this address.
     #[must_use]
+    #[doc(hidden)]
     pub fn parameters(&self) -> &'static [&'static str] {
         parameters::of_quorum(self.nodes.first().is_some_and(|node| node.tls.is_some()))
     }

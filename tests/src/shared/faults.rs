@@ -173,7 +173,7 @@ pub async fn a_wait_that_ends_during_an_outage_is_no_timeout(server: &impl Remot
     let proxy = Proxy::to(server.port()).await;
     let seen = crate::Seen::default();
     let backend = scene.at(server.url_at(proxy.port())).backend().await;
-    let lock = Locker::builder(backend).observer(seen.clone()).build().unwrap();
+    let lock = Locker::builder(backend).add_observer(seen.clone()).build().unwrap();
     let wanted = lock.key(&key).wait(Duration::from_secs(8));
     let outage = async {
         eventually("the task waits", async || seen.count("waiting") > 0).await;

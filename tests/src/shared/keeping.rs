@@ -114,7 +114,7 @@ pub async fn outlast_a_bad_network(server: u16, connect: impl AsyncFnOnce(u16) -
     let network = is_slow.clone();
     let fate = move |_: &[u8]| ready(if network.load(SeqCst) { Fate::Delay(DELAY) } else { Fate::Pass });
     let proxy = Proxy::deciding(server, Side::Server, fate).await;
-    let lock = connect(proxy.port()).await.ttl(TTL).observer(renewals.clone()).build().expect("a locker");
+    let lock = connect(proxy.port()).await.ttl(TTL).add_observer(renewals.clone()).build().expect("a locker");
     let guard = lock.acquire("held").await.expect("a free lock");
     proxy.freeze();
     renewals.keep(&guard, 1).await;

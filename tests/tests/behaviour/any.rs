@@ -141,7 +141,7 @@ async fn one_time_limit_covers_tries_and_waits() {
     // Trying all keys takes 5 s. The limits end before that, just after it, and later.
     for wait in [S(1), MS(5_020), S(7)] {
         let seen = Seen::default();
-        let (lock, faults, store) = faulty_with(|builder| builder.observer(seen.clone()));
+        let (lock, faults, store) = faulty_with(|builder| builder.add_observer(seen.clone()));
         let (there, mut held) = (other(&store), Vec::new());
         for key in &keys {
             held.push(there.acquire(key).await.unwrap());

@@ -27,7 +27,7 @@ impl Observer for Dropping {
 
 fn start(observer: Dropping) -> (blocking::Locker, Faults) {
     let (backend, faults) = Faulty::new(MemoryLock::new());
-    let lock = blocking::Locker::start(async { Locker::builder(backend).observer(observer).build() });
+    let lock = blocking::Locker::start(async { Locker::builder(backend).add_observer(observer).build() });
     (lock.unwrap(), faults)
 }
 

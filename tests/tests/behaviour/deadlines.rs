@@ -199,7 +199,7 @@ async fn failed_calls_do_not_count_as_attempts() {
     let (backend, faults) = tasklock::testing::Faulty::new(Polled::new(store.clone()));
     let seen = Seen::default();
     let retry = RetryPolicy::fixed(MS(100)).max_attempts(3);
-    let lock = Locker::builder(backend).retry(retry).observer(seen.clone()).build().unwrap();
+    let lock = Locker::builder(backend).retry(retry).add_observer(seen.clone()).build().unwrap();
     let _guard = other(&store).acquire("job").await.unwrap();
     faults.next(Op::TryAcquire, Fault::Refuse);
     faults.next(Op::TryAcquire, Fault::Refuse);
@@ -210,7 +210,7 @@ async fn failed_calls_do_not_count_as_attempts() {
 #[tokio::test(start_paused = true)]
 async fn a_wait_that_began_with_a_failure_is_observed() {
     let seen = Seen::default();
-    let (lock, faults, store) = faulty_with(|b| b.observer(seen.clone()));
+    let (lock, faults, store) = faulty_with(|b| b.add_observer(seen.clone()));
     let _guard = other(&store).acquire("job").await.unwrap();
     faults.next(Op::TryAcquire, Fault::Refuse);
     let _ = lock.key("job").wait(S(3)).acquire().await;

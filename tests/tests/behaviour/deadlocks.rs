@@ -44,7 +44,7 @@ struct Counted {
 impl Counted {
     fn process(&self, name: &str, set: impl FnOnce(LockerBuilder) -> LockerBuilder) -> (Locker, Seen) {
         let seen = Seen::default();
-        (set(Locker::builder(self.clone()).owner_name(name).observer(seen.clone())).build().unwrap(), seen)
+        (set(Locker::builder(self.clone()).owner_name(name).add_observer(seen.clone())).build().unwrap(), seen)
     }
 
     fn values(&self) -> &dyn ValueStore {
@@ -382,7 +382,7 @@ async fn without_values_or_rights_only_one_process_is_searched() {
             if !keeps_objects {
                 faults.next(Op::Change, Fault::Fatal);
             }
-            fails(Locker::builder(backend)).observer(seen.clone()).build().unwrap()
+            fails(Locker::builder(backend)).add_observer(seen.clone()).build().unwrap()
         });
         let tasks = [nest(&one, "a", "b"), nest(&two, "b", "a")];
         sleep(S(20)).await;
@@ -426,7 +426,7 @@ async fn a_late_write_of_an_ended_wait_proves_nothing() {
         let (store, seen) = (MemoryLock::new(), Seen::default());
         let (backend, faults) = Faulty::new(store.clone());
         let (one, two) =
-            (Locker::new(backend).unwrap(), Locker::builder(store).observer(seen.clone()).build().unwrap());
+            (Locker::new(backend).unwrap(), Locker::builder(store).add_observer(seen.clone()).build().unwrap());
         // The first write arrives, the second one is late, and the deletion is lost.
         faults.skip(Op::Change, 1);
         faults.next(Op::Change, Fault::Straggle(late));
@@ -451,7 +451,7 @@ async fn a_wait_that_ends_during_a_search_reports_nothing_more() {
     for end in 1..20 {
         let (store, seen) = (MemoryLock::new(), Seen::default());
         let (backend, faults) = Faulty::new(store.clone());
-        let one = Locker::builder(backend).observer(seen.clone()).build().unwrap();
+        let one = Locker::builder(backend).add_observer(seen.clone()).build().unwrap();
         let tasks = [nest(&one, "a", "b"), nest(&Locker::new(store).unwrap(), "b", "a")];
         sleep(S(20)).await;
         faults.always(Op::Value, Fault::DelayReply(S(2)));

@@ -56,7 +56,7 @@ impl Observer for Calls {
 
 fn watched() -> (Locker, Calls, Faults, MemoryLock) {
     let calls = Calls::default();
-    let (lock, faults, store) = faulty_with(|builder| builder.observer(calls.clone()));
+    let (lock, faults, store) = faulty_with(|builder| builder.add_observer(calls.clone()));
     (lock, calls, faults, store)
 }
 
@@ -118,7 +118,7 @@ async fn a_deadlock_is_an_end_and_an_invalid_call_has_no_events() {
 #[tokio::test(start_paused = true)]
 async fn starts_and_ends_balance_under_cancellations_and_faults() {
     let seen = Seen::default();
-    let (lock, faults, _) = faulty_with(|builder| builder.observer(seen.clone()));
+    let (lock, faults, _) = faulty_with(|builder| builder.add_observer(seen.clone()));
     lock.pool("p").extend(["m", "n"]).await.unwrap();
     let (mut random, mut tasks) = (Random::new(39), JoinSet::new());
     for _ in 0..600 {
@@ -143,7 +143,7 @@ async fn each_failed_call_to_the_store_names_its_operation() {
     // Unlike memory, files grant several keys in one step.
     let (seen, folder) = (Seen::default(), Folder::new());
     let (backend, faults) = Faulty::new(files(folder.path()));
-    let lock = Locker::builder(backend).observer(seen.clone()).build().unwrap();
+    let lock = Locker::builder(backend).add_observer(seen.clone()).build().unwrap();
     [Op::TryAcquireAll, Op::Renew, Op::Ping].into_iter().for_each(|op| faults.next(op, Fault::Refuse));
     drop(lock.all(["a", "b"]).acquire().await.unwrap());
     faults.next(Op::TryAcquire, Fault::Refuse);
@@ -189,25 +189,25 @@ async fn a_term_ends_with_a_loss_and_with_a_dropped_campaign() {
 }
 
 #[tokio::test]
-async fn observer_replaces_and_add_observer_adds() {
+async fn each_observer_gets_the_events_although_another_one_panics() {
     struct Panics;
     impl Observer for Panics {
         fn observe(&self, _: &Observed<'_>) {
             panic!("a bug in the observer");
         }
     }
-    let seen = [(); 4].map(|()| Seen::default());
-    let builder = tasklock::connector("memory:").await.unwrap().add_observer(Panics).add_observer(seen[0].clone());
-    let builder = builder.observer(seen[1].clone()).observer(seen[2].clone()).add_observer(seen[3].clone());
+    let seen = [(); 2].map(|()| Seen::default());
+    let builder = tasklock::connector("memory:").await.unwrap().add_observer(seen[0].clone());
+    let builder = builder.add_observer(Panics).add_observer(seen[1].clone());
     drop(builder.build().unwrap().acquire("job").await.unwrap());
-    assert_eq!(seen.map(|seen| seen.count("acquired job")), [1, 0, 1, 1]);
+    assert_eq!(seen.map(|seen| seen.count("acquired job")), [1, 1]);
 }
 
 #[test]
 fn an_observer_leaves_is_debug_on_and_its_keys_are_redacted() {
     let body = async || {
         let ((log, _gathering), seen) = (logged(), Seen::default());
-        let lock = connector_from_env().await.unwrap().observer(seen.clone()).redact_keys().build().unwrap();
+        let lock = connector_from_env().await.unwrap().add_observer(seen.clone()).redact_keys().build().unwrap();
         let guard = lock.acquire("patient:ada").await.unwrap();
         assert!(guard.remaining() <= 7 * SECOND);
         assert!(lock.all(["patient:ada", "patient:bob"]).acquire_if_free().await.unwrap().is_none());

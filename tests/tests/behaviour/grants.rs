@@ -50,7 +50,7 @@ async fn the_deadline_counts_from_the_request() {
 async fn a_provisional_grant_is_confirmed_before_the_task_starts() {
     for ttl in [5, 30, 100, 3_600, 86_400].map(Duration::from_secs) {
         let (script, seen) = (Script::new(|_| AcquireReply::Busy(Busy::default())), Seen::default());
-        let lock = Locker::builder(script.clone()).ttl(ttl).observer(seen.clone()).build().unwrap();
+        let lock = Locker::builder(script.clone()).ttl(ttl).add_observer(seen.clone()).build().unwrap();
         let guard = lock.acquire("job").await.unwrap();
         assert!(guard.remaining() > ttl * 98 / 100, "{ttl:?}");
         assert_eq!((script.renewals(), seen.count("renewed")), (1, 0));

@@ -228,7 +228,7 @@ async fn lost_is_ready_before_the_notification() {
     }
 
     let observer = Polling::default();
-    let (lock, ..) = faulty_with(|builder| builder.observer(observer.clone()));
+    let (lock, ..) = faulty_with(|builder| builder.add_observer(observer.clone()));
     let guard = lock.acquire("a").await.unwrap();
     let lease = guard.lease().clone();
     let mut lost = async move { _ = lease.lost().await }.boxed();

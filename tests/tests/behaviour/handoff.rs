@@ -323,7 +323,7 @@ async fn failed_calls_during_hand_offs_cause_no_second_holder() {
 #[tokio::test(start_paused = true)]
 async fn the_observer_sees_each_hand_off() {
     let seen = Seen::default();
-    let (lock, _, _) = faulty_with(|b| b.observer(seen.clone()));
+    let (lock, _, _) = faulty_with(|b| b.add_observer(seen.clone()));
     let (mut tasks, fence) = (JoinSet::new(), Arc::default());
     crowd(&mut tasks, &lock, &fence, 8, 10);
     tasks.join_all().await;

@@ -157,7 +157,7 @@ async fn a_warning_rounds_the_time_of_the_wait() {
 async fn a_grant_taken_from_a_hung_waiter_is_reported_as_released() {
     let (store, seen) = (MemoryLock::new(), Seen::default());
     let (backend, faults) = Faulty::new(store.clone());
-    let lock = Locker::builder(backend).observer(seen.clone()).build().unwrap();
+    let lock = Locker::builder(backend).add_observer(seen.clone()).build().unwrap();
     let held = other(&store).acquire("job").await.unwrap();
     let mut hung = Box::pin(lock.acquire("job"));
     assert!(!poll_once(hung.as_mut()));
@@ -178,7 +178,7 @@ async fn a_grant_taken_from_a_hung_waiter_is_reported_as_released() {
 #[tokio::test(start_paused = true)]
 async fn a_try_does_not_wait() {
     let (seen, store) = (Seen::default(), MemoryLock::new());
-    let lock = Locker::builder(Polled::new(store.clone())).observer(seen.clone()).build().unwrap();
+    let lock = Locker::builder(Polled::new(store.clone())).add_observer(seen.clone()).build().unwrap();
     let _held = other(&store).acquire("job").await.unwrap();
     let waiting = tokio::spawn({
         let lock = lock.clone();

@@ -235,7 +235,7 @@ impl Observer for Panics {
 #[test]
 fn a_panic_in_an_observer_ends_no_lease() {
     let body = async {
-        let lock = Locker::builder(odd(Wrong::Nothing)).observer(Panics).build().unwrap();
+        let lock = Locker::builder(odd(Wrong::Nothing)).add_observer(Panics).build().unwrap();
         let keep = lock.acquire("keep").await.unwrap();
         let expire = lock.key("expire").renew(Renew::Off).ttl(S(1)).acquire().await.unwrap();
         tokio::time::sleep(S(2)).await;

@@ -338,7 +338,7 @@ async fn synchronized_awaits_its_release_by_default() {
 #[tokio::test(start_paused = true)]
 async fn the_observer_sees_one_end_for_each_lease() {
     let seen = Seen::default();
-    let (lock, _, _) = faulty_with(|b| b.observer(seen.clone()));
+    let (lock, _, _) = faulty_with(|b| b.add_observer(seen.clone()));
     lock.acquire("a").await.unwrap().release().await.unwrap();
     drop(lock.acquire("b").await.unwrap());
     lock.synchronized("c", async {}).await.unwrap();

@@ -263,7 +263,7 @@ async fn a_paused_process_knows_that_its_lease_has_expired() {
 #[tokio::test(start_paused = true)]
 async fn tests_can_end_a_lease() {
     let seen = Seen::default();
-    let (lock, _, store) = faulty_with(|b| b.observer(seen.clone()));
+    let (lock, _, store) = faulty_with(|b| b.add_observer(seen.clone()));
     let guard = lock.acquire("job").await.unwrap();
     let token = guard.cancellation_token();
     assert_eq!(testing::lose(&lock, "job", LossReason::Revoked), 1);

@@ -313,7 +313,7 @@ fn the_end_of_a_runtime_is_no_panic_of_the_backend() {
     });
     let _guard = runtime.block_on(async {
         let observer = Blocking { is_blocked, task_dropped: task_dropped.into() };
-        let lock = Locker::builder(MemoryLock::new()).observer(observer).max_hold(MS(100)).build().unwrap();
+        let lock = Locker::builder(MemoryLock::new()).add_observer(observer).max_hold(MS(100)).build().unwrap();
         lock.acquire("job").await.unwrap()
     });
     let log = log.recv().unwrap();

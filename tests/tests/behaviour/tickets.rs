@@ -374,7 +374,7 @@ async fn an_observer_sees_one_end_with_the_outcome_of_a_park() {
     let delay = |seconds| Fault::DelayRequest(Duration::from_secs(seconds));
     for (fault, expected) in [(delay(1), [1, 0, 0]), (delay(3), [0, 1, 0]), (Fault::Fatal, [0, 0, 1])] {
         let seen = Seen::default();
-        let (lock, faults, store) = faulty_with(|builder| builder.observer(seen.clone()));
+        let (lock, faults, store) = faulty_with(|builder| builder.add_observer(seen.clone()));
         let ticket = ticket();
         let guard = lock.acquire(KEY).await.unwrap();
         faults.next(Op::Renew, fault);

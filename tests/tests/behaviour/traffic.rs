@@ -185,7 +185,7 @@ impl Observer for Counts {
 #[test]
 fn with_bounded_hand_off() {
     let counts = Counts::default();
-    run(Weather::Calm, 1, |builder| builder.observer(counts.clone()));
+    run(Weather::Calm, 1, |builder| builder.add_observer(counts.clone()));
     let [acquired, released, lost] = [0, 1, 2].map(|at| counts.0[at].load(Ordering::SeqCst));
     println!("{acquired} acquired, {released} released, {lost} lost");
     assert_eq!(acquired, released + lost);

@@ -104,7 +104,7 @@ async fn max_attempts_limits_the_wait() {
 #[tokio::test(start_paused = true)]
 async fn the_observer_sees_no_timeout_in_an_outage() {
     let seen = Seen::default();
-    let (lock, faults, _store) = faulty_with(|builder| builder.observer(seen.clone()));
+    let (lock, faults, _store) = faulty_with(|builder| builder.add_observer(seen.clone()));
     faults.always(Op::TryAcquire, Fault::Refuse);
     let mut waiting_tasks = JoinSet::new();
     for wait in [3, 2, 2] {
@@ -352,7 +352,7 @@ async fn fifty_dead_waiters_cause_no_long_delay() {
 async fn the_observer_sees_waits_and_timeouts() {
     let seen = Seen::default();
     let store = MemoryLock::new();
-    let lock = Locker::builder(store.clone()).observer(seen.clone()).build().unwrap();
+    let lock = Locker::builder(store.clone()).add_observer(seen.clone()).build().unwrap();
     let guard = other(&store).acquire("job").await.unwrap();
     lock.key("job").wait(Duration::from_secs(5)).acquire().await.unwrap_err();
     assert_eq!((seen.count("waiting job"), seen.count("timed out job")), (1, 1), "{:?}", seen.lines());
@@ -470,7 +470,7 @@ async fn a_panic_in_an_observer_does_not_log_names() {
         }
     }
     let (log, _log) = logged();
-    let (lock, _, _) = faulty_with(|b| b.redact_keys().observer(Panics));
+    let (lock, _, _) = faulty_with(|b| b.redact_keys().add_observer(Panics));
     drop(lock.acquire("secret-customer").await.unwrap());
     until_quiet(&lock).await;
     assert!(log.count("the observer panicked") >= 2, "{:?}", log.lines());

@@ -78,7 +78,7 @@ async fn several_run_ids_with_shared_keys_are_no_finding() {
     });
     let proxy = proxy.await;
     let lock = tasklock::connect(format!("redis://127.0.0.1:{}?{PATIENT}", proxy.port())).await.unwrap();
-    assert_eq!(lock.findings().await.unwrap(), tasklock::inspect::Findings::default());
+    assert_eq!(lock.findings().await.unwrap(), tasklock::backend::Findings::default());
     assert_eq!(server.counts().await.get("del"), Some(&2), "the mark and the check have each written a key");
     assert!(server.keys().await.keys().all(|key| key.ends_with(":1:server")));
 }

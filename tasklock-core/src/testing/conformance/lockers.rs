@@ -59,7 +59,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     /// With renewals, a lease lasts longer than its ttl.
     pub async fn a_renewed_lease_outlasts_its_ttl(&self) {
         let renewals = Renewals::default();
-        let builder = Locker::builder(self.client().await).observer(renewals.clone()).ttl(SHORT_TTL);
+        let builder = Locker::builder(self.client().await).add_observer(renewals.clone()).ttl(SHORT_TTL);
         let lock = builder.prefix("").build().expect("a locker");
         let name = self.name("renewal");
         let guard = lock.acquire(&name).await.expect("a free key");

@@ -119,6 +119,7 @@ impl QuorumLock {
     /// # Cancel safety
     ///
     /// If you drop the future, the first lock repeats the check.
+    #[doc(hidden)]
     pub async fn check_format(&self, prefix: &str) -> Result<(), LockError> {
         Ok(self.format.at_connect(prefix, |marker| self.read_marker(marker, GRACE)).await?)
     }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures_util::{StreamExt, future::join3};
-use tasklock::lapin::{
+use lapin::{
     BasicProperties, Channel, Connection, ConnectionProperties, Consumer,
     message::Delivery,
     options::{

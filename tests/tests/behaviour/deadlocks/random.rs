@@ -277,7 +277,7 @@ async fn world(seed: u64, size: Size, on_deadlock: OnDeadlock) -> Vec<Cycle> {
         let (backend, faults) = Faulty::new(store.clone());
         plan_faults(&faults, size, random);
         let builder = Locker::builder(backend).owner_name(&process.name).on_deadlock(on_deadlock);
-        let lock = builder.observer(process.clone()).build().unwrap();
+        let lock = builder.add_observer(process.clone()).build().unwrap();
         let mut tasks = JoinSet::new();
         for _ in 0..1 + random.next(2) {
             tasks.spawn(process.clone().work(lock.clone(), Random::new(random.next(u64::MAX))));

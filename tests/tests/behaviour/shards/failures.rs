@@ -24,7 +24,7 @@ async fn start_all(fleet: &Fleet, size: usize, work: Work) -> Vec<Instance> {
 async fn failures_are_logged_and_counted_and_restarts_back_off() {
     let (log, _gathering) = logged();
     let seen = Seen::default();
-    let lock = Locker::builder(MemoryLock::new()).observer(seen.clone()).build().unwrap();
+    let lock = Locker::builder(MemoryLock::new()).add_observer(seen.clone()).build().unwrap();
     let (starts, mut started) = tokio::sync::mpsc::unbounded_channel();
     let begin = Instant::now();
     let work = async move |_| {
@@ -45,7 +45,7 @@ async fn failures_are_logged_and_counted_and_restarts_back_off() {
 #[tokio::test(start_paused = true)]
 async fn an_error_after_the_cancellation_is_no_failure() {
     let seen = Seen::default();
-    let lock = Locker::builder(MemoryLock::new()).observer(seen.clone()).build().unwrap();
+    let lock = Locker::builder(MemoryLock::new()).add_observer(seen.clone()).build().unwrap();
     let run = lock.shards("outbox", 2).grace(S(5)).until(sleep(S(9))).run_result(async |shard| {
         shard.cancellation_token().cancelled().await;
         Err("cancelled")

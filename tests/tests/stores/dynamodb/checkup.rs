@@ -29,7 +29,7 @@ use tasklock_tests::{
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy};
 
 async fn advice(store: DynamoLock) -> Vec<String> {
-    let advice = Locker::new(store).unwrap().advice().await.unwrap();
+    let advice = Locker::new(store).unwrap().findings().await.unwrap().advice;
     advice.into_iter().map(|advice| format!("{} -> {}", advice.found, advice.change)).collect()
 }
 
@@ -122,7 +122,7 @@ async fn connect_and_doctor_warn_of_a_clock_that_is_minutes_off() {
         let scene = Scene::on(&emulator).at(emulator.url_at(proxy.port()));
         let run = scene.run("run job", "true").await;
         assert_eq!((status(&run), text(&run.stderr).contains(WARNING)), (0, warns), "{run:?}");
-        let advice = scene.locker().await.advice().await.unwrap();
+        let advice = scene.locker().await.findings().await.unwrap().advice;
         assert_eq!(advice.iter().any(|advice| advice.found.contains(WARNING)), warns, "{advice:?}");
     }
 }

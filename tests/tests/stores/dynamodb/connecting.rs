@@ -93,7 +93,7 @@ async fn a_denial_keeps_the_reason_and_names_the_key_of_the_check() {
     }
     let lock = Locker::new(emulator.store()).unwrap();
     let of_connect = Worker::spawn(worker(&url(&emulator, "30s"))).answer().await;
-    let of_doctor = lock.advice().await.unwrap().remove(0).change;
+    let of_doctor = lock.findings().await.unwrap().advice.remove(0).change;
     for said in [of_connect, of_doctor] {
         assert!(said.contains("kms:Decrypt") && said.contains(r#""?check" under ForAllValues:StringLike"#), "{said}");
     }

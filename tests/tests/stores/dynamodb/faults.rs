@@ -332,7 +332,7 @@ async fn one_hung_renewal_does_not_end_other_leases() {
     // With a locker, only the lease whose renewals hang is lost.
     let seen = Seen::default();
     let store = emulator.store_with(RetryConfig::disabled(), Duration::from_secs(30));
-    let lock = Locker::builder(store).observer(seen.clone()).ttl(Duration::from_secs(4)).build().unwrap();
+    let lock = Locker::builder(store).add_observer(seen.clone()).ttl(Duration::from_secs(4)).build().unwrap();
     let guards = [lock.acquire("a").await.unwrap(), lock.acquire("b").await.unwrap(), lock.acquire("c").await.unwrap()];
     emulator.proxy().always(Kind::Renew, "tasklock:b", Fault::HoldRequest(Gate::default()));
     assert_eq!(soon("the next step", guards[1].lost()).await, LossReason::Unreachable);

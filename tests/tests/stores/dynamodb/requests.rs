@@ -79,7 +79,7 @@ async fn giving_up_takes_no_request() {
 async fn a_renewal_is_one_write() {
     let emulator = Emulator::start().await;
     let seen = Seen::default();
-    let builder = Locker::builder(emulator.store()).observer(seen.clone());
+    let builder = Locker::builder(emulator.store()).add_observer(seen.clone());
     let lock = builder.renew(Renew::Every(Duration::from_millis(100))).build().unwrap();
     let guards = [lock.acquire("a").await.unwrap(), lock.acquire("b").await.unwrap()];
     eventually("the request", async || seen.count("renewed") >= 20).await;

@@ -42,7 +42,7 @@ async fn a_member_that_starts_anew_grants_no_lock() {
         running.acquire_if_free("leader").await.is_ok_and(|guard| guard.map(|_| panic!("two leaders")).is_none())
     };
     eventually("the running client finds the holder", is_refused).await;
-    let advice = format!("{:?}", running.advice().await);
+    let advice = format!("{:?}", running.findings().await);
     assert!(advice.contains("add the member to that cluster again"), "{advice}");
 }
 

@@ -114,12 +114,12 @@ async fn each_kind_of_login_works() {
         json!({ "exec": { "command": "echo", "args": [credential], "interactiveMode": "Never" } }),
     ] {
         let lock = tasklock::connect(address("locks", &server.write(&server.kubeconfig(server.port(), &user)))).await;
-        assert_eq!(lock.unwrap().advice().await.unwrap(), [], "{user}");
+        assert_eq!(lock.unwrap().findings().await.unwrap().advice, [], "{user}");
     }
     let mut kubeconfig = as_admin(server);
     kubeconfig["clusters"][0]["cluster"]["insecure-skip-tls-verify"] = true.into();
     let lock = tasklock::connect(address("locks", &server.write(&kubeconfig))).await.unwrap();
-    assert_eq!(lock.advice().await.unwrap()[0].found, "the kubeconfig does not verify the server");
+    assert_eq!(lock.findings().await.unwrap().advice[0].found, "the kubeconfig does not verify the server");
 }
 
 #[tokio::test]

@@ -43,7 +43,7 @@ async fn pass_the_lock(url: &str) -> Locker {
 }
 
 async fn findings(lock: &Locker) -> Vec<String> {
-    lock.advice().await.unwrap().into_iter().map(|advice| advice.found).collect()
+    lock.findings().await.unwrap().advice.into_iter().map(|advice| advice.found).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

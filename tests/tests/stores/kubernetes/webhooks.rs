@@ -19,7 +19,7 @@ async fn slow_writes_cost_no_lock_beside_a_standby() {
     let (server, renewals) = (Kubernetes::shared().await, Renewals::default());
     let namespace = server.namespace().await;
     let url = server.url_for(&namespace, ADMIN);
-    let lock = Locker::builder(server.connect(&url).await).ttl(TTL).observer(renewals.clone()).build().unwrap();
+    let lock = Locker::builder(server.connect(&url).await).ttl(TTL).add_observer(renewals.clone()).build().unwrap();
     let standby = Locker::new(server.connect(&url).await).unwrap().key("leader");
     let guard = lock.acquire("leader").await.unwrap();
 

@@ -135,7 +135,7 @@ async fn another_engine_is_reported() {
     let server = MySql::shared().await;
     server.admin("CREATE TABLE shop.old LIKE shop.tasklock; ALTER TABLE shop.old ENGINE=Aria");
     let lock = tasklock::connect(format!("{}?table=old", server.user("archivist", "ALL ON shop.old"))).await.unwrap();
-    let advice = lock.advice().await.unwrap();
+    let advice = lock.findings().await.unwrap().advice;
     assert!(advice.len() == 1 && advice[0].found == "engine = Aria", "{advice:?}");
 }
 
@@ -173,8 +173,9 @@ async fn a_careless_primary_works_is_reported_and_is_left_after_a_failover() {
     let committed = primary.admin(rows);
     eventually("the replica has the lease", async || !committed.is_empty() && replica.admin(rows) == committed).await;
 
-    let found =
-        async |lock: &Locker| -> Vec<_> { lock.advice().await.unwrap().into_iter().map(|it| it.found).collect() };
+    let found = async |lock: &Locker| -> Vec<_> {
+        lock.findings().await.unwrap().advice.into_iter().map(|it| it.found).collect()
+    };
     let settings = ["innodb_flush_log_at_trx_commit = 2", "sync_binlog = 0", "asynchronous replicas: 1"];
     assert_eq!(found(&lock).await, settings);
 

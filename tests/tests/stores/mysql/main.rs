@@ -141,9 +141,9 @@ async fn missing_rights_are_named_and_a_reader_can_inspect() {
 
     let keeper = scene.locker_at(&server.user("keeper", "SELECT, INSERT, UPDATE ON shop.tasklock")).await;
     keeper.acquire("free").await.unwrap().release().await.unwrap();
-    let advice = keeper.advice().await.unwrap();
+    let advice = keeper.findings().await.unwrap().advice;
     assert!(advice.len() == 1 && advice[0].found == "the user lacks DELETE", "{advice:?}");
-    assert_eq!(scene.locker().await.advice().await.unwrap(), []);
+    assert_eq!(scene.locker().await.findings().await.unwrap().advice, []);
 }
 
 #[tokio::test]

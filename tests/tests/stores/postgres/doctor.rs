@@ -11,7 +11,7 @@ use tasklock_tests::{
 };
 
 async fn advice(url: &str) -> Vec<String> {
-    let advice = locker(url).await.advice().await.unwrap();
+    let advice = locker(url).await.findings().await.unwrap().advice;
     advice.iter().map(|advice| format!("{}: {}", advice.found, advice.change)).collect()
 }
 

@@ -16,7 +16,7 @@ use tasklock_tests::{
 async fn a_renewal_replaces_a_dead_connection_that_is_in_use() {
     let (proxy, renewals) = (Proxy::to(shared().await.port()).await, Renewals::default());
     let lock = builder(&format!("{}?connections=1&timeout=60s", url_at(proxy.port()))).await;
-    let lock = lock.ttl(TTL).patience(Duration::from_secs(60)).observer(renewals.clone()).build().unwrap();
+    let lock = lock.ttl(TTL).patience(Duration::from_secs(60)).add_observer(renewals.clone()).build().unwrap();
     let guard = lock.acquire(name("held")).await.unwrap();
     proxy.freeze();
     tokio::select! {
@@ -31,7 +31,7 @@ async fn a_renewal_replaces_a_dead_connection_that_is_in_use() {
 async fn slow_commits_cost_no_lock() {
     let (server, renewals) = (own_server().await, Renewals::default());
     let lock = builder(&format!("{}?timeout=1s&connect_timeout=60", server.plain_url())).await;
-    let lock = lock.ttl(TTL).observer(renewals.clone()).build().unwrap();
+    let lock = lock.ttl(TTL).add_observer(renewals.clone()).build().unwrap();
     let guard = lock.acquire("held").await.unwrap();
     let slow = "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(2); RETURN NULL; END';
         CREATE CONSTRAINT TRIGGER slow AFTER UPDATE ON tasklock.entry INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION slow()";

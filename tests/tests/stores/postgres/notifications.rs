@@ -103,7 +103,7 @@ async fn waiters_poll_while_the_queue_of_notifications_is_full() {
     let earlier = locker(&server.url()).await;
     let empty_queue = fill_queue(&server).await;
     let later = locker(&server.url()).await;
-    let advice = later.advice().await.unwrap();
+    let advice = later.findings().await.unwrap().advice;
     assert_matches!(&advice[..], [one] if one.found.contains("queue of notifications"));
     for (holder, waiter) in [(&later, earlier.clone()), (&earlier, later.clone())] {
         let held = holder.acquire("job").await.unwrap();

@@ -222,7 +222,7 @@ mod long {
         let mut holders = Vec::new();
         for client in 0..12 {
             let renewals = Renewals::default();
-            let lock = builder(&pooler.plain_url()).await.observer(renewals.clone()).build().unwrap();
+            let lock = builder(&pooler.plain_url()).await.add_observer(renewals.clone()).build().unwrap();
             holders.push((lock.acquire(format!("job:{client}")).await.unwrap(), renewals));
         }
         network.freeze();

@@ -1,9 +1,7 @@
 //! Clients refuse a virtual host that a later format has marked, with no more permissions than the manual lists.
 
-use tasklock::{
-    connect,
-    lapin::{Connection, ConnectionProperties, options::QueueDeclareOptions, types::FieldTable},
-};
+use lapin::{Connection, ConnectionProperties, options::QueueDeclareOptions, types::FieldTable};
+use tasklock::connect;
 use tasklock_tests::{
     Scene,
     servers::{Server as _, rabbitmq::Broker},

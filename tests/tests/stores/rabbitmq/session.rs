@@ -231,8 +231,8 @@ async fn fewer_channels_than_the_client_wants() {
 async fn a_waiter_that_is_not_polled_loses_its_grant() {
     let url = Broker::shared().await.url();
     let (holder, key, seen) = (locker(&url).await, name("hung"), Seen::default());
-    let hung = builder(&url).await.observer(seen.clone()).build().unwrap();
-    let next = builder(&url).await.observer(seen.clone()).build().unwrap();
+    let hung = builder(&url).await.add_observer(seen.clone()).build().unwrap();
+    let next = builder(&url).await.add_observer(seen.clone()).build().unwrap();
     let held = holder.acquire(&key).await.unwrap();
     let mut unpolled = Box::pin(hung.acquire(&key));
     // Polls the acquisition until it is in the broker's wait queue.
@@ -407,9 +407,9 @@ mod long {
         for _ in 0..140 {
             lock.acquire(&known[1]).await.unwrap().release().await.unwrap();
         }
-        let advice = lock.advice().await.unwrap();
+        let advice = lock.findings().await.unwrap().advice;
         assert_matches!(&advice[..], [only] if only.change.contains("set_permissions"));
-        assert_eq!(other.advice().await.unwrap(), []);
+        assert_eq!(other.findings().await.unwrap().advice, []);
         held.extend(Duration::from_secs(20)).await.unwrap();
     }
 

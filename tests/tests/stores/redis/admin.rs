@@ -23,7 +23,13 @@ async fn rest_of(mut scan: LockScan) -> HashSet<String> {
 }
 
 async fn found(lock: &Locker) -> Vec<String> {
-    lock.advice().await.unwrap().into_iter().map(|advice| format!("{}: {}", advice.found, advice.change)).collect()
+    lock.findings()
+        .await
+        .unwrap()
+        .advice
+        .into_iter()
+        .map(|advice| format!("{}: {}", advice.found, advice.change))
+        .collect()
 }
 
 /// A restarted server has its keys in another order.

@@ -8,7 +8,7 @@ use tasklock_tests::{Seen, eventually, servers::RedisServer};
 /// Lets `fault` happen when the waiter has made its early polls.
 async fn wait_during(backend: impl AsyncLock, key: &str, fault: impl Future) -> LockError {
     let seen = Seen::default();
-    let lock = Locker::builder(backend).observer(seen.clone()).wait(Duration::from_secs(4)).build().unwrap();
+    let lock = Locker::builder(backend).add_observer(seen.clone()).wait(Duration::from_secs(4)).build().unwrap();
     let fault = async {
         eventually("the task waits", async || seen.count("waiting") > 0).await;
         tokio::time::sleep(Duration::from_millis(1_200)).await;
@@ -48,7 +48,7 @@ mod long {
         let holder = connect(server.url()).await.unwrap();
         let _running = holder.key("job").ttl(Duration::from_secs(600)).acquire().await.unwrap();
         let seen = Seen::default();
-        let lock = Locker::builder(server.client().await).observer(seen.clone()).build().unwrap();
+        let lock = Locker::builder(server.client().await).add_observer(seen.clone()).build().unwrap();
         let job = lock.once("job", std::time::UNIX_EPOCH).wait(Duration::from_secs(4));
         let restart = async {
             eventually("the job waits", async || seen.count("waiting") > 0).await;

@@ -120,7 +120,7 @@ async fn a_server_without_auth_or_hello_reveals_no_password() {
     let own = RedisConfig::from_client(Client::open(url.as_str()).unwrap()).connect().await.unwrap();
     for lock in [connect(&url).await.unwrap(), Locker::new(own).unwrap()] {
         lock.acquire("job").await.unwrap().release().await.unwrap();
-        assert!(!format!("{:?} {:?}", lock.advice().await, log.lines()).contains("hunter2"));
+        assert!(!format!("{:?} {:?}", lock.findings().await, log.lines()).contains("hunter2"));
     }
     assert!(refused(&no_hello.url()).await.contains("NOAUTH"));
 }

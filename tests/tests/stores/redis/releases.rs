@@ -159,7 +159,7 @@ async fn the_first_process_frees_no_parked_or_resumed_lock() {
 async fn a_master_that_accepts_writes_without_its_replicas_is_found() {
     let pair = Pair::start().await;
     let lock = connect(pair.url()).await.unwrap();
-    let is_found = async || lock.advice().await.unwrap().iter().any(|advice| advice.change.contains(SETTING));
+    let is_found = async || lock.findings().await.unwrap().advice.iter().any(|advice| advice.change.contains(SETTING));
     assert!(is_found().await);
     let _: Value = pair.master.ask(&["CONFIG", "SET", "min-replicas-to-write", "1"]).await;
     assert!(!is_found().await);

@@ -29,7 +29,13 @@ async fn user(server: &RedisServer, rules: &str) -> String {
 }
 
 async fn advice(lock: &Locker) -> String {
-    lock.advice().await.unwrap().iter().map(|advice| format!("{}: {}\n", advice.found, advice.change)).collect()
+    lock.findings()
+        .await
+        .unwrap()
+        .advice
+        .iter()
+        .map(|advice| format!("{}: {}\n", advice.found, advice.change))
+        .collect()
 }
 
 /// Passes a lock from one client to the other, and back.

@@ -131,7 +131,9 @@ async fn a_denial_keeps_the_reason() {
     });
     let gateway = gateway.await;
     let lock = Scene::on(server).locker_at(&server.url_at(gateway.port())).await;
-    for said in [lock.acquire("job").await.unwrap_err().to_string(), format!("{:?}", lock.advice().await.unwrap())] {
+    for said in
+        [lock.acquire("job").await.unwrap_err().to_string(), format!("{:?}", lock.findings().await.unwrap().advice)]
+    {
         assert!(said.contains("kms:GenerateDataKey"), "{said}");
     }
 }

@@ -77,7 +77,8 @@ async fn grants_locks_until_an_eviction(at_info: Action) {
 async fn connect_and_doctor_say_that_info_lacks_the_replication_id() {
     const HIDDEN: &str = "no replication ID";
     const INFO: &str = r"return (redis.call('INFO'):gsub('master_replid2?:%x+\r\n', ''))";
-    let advises = async |lock: &Locker| lock.advice().await.unwrap().iter().any(|advice| advice.found.contains(HIDDEN));
+    let advises =
+        async |lock: &Locker| lock.findings().await.unwrap().advice.iter().any(|advice| advice.found.contains(HIDDEN));
     let pair = RedisPair::start().await;
     mark(&pair.master).await;
     let relay = Relay::to(&pair.master).await;

@@ -65,7 +65,7 @@ async fn a_rejected_certificate_is_an_error_only_without_a_majority() {
     let lock = Locker::new(config(2).connect().await.unwrap()).unwrap();
     lock.acquire("job").await.unwrap().release().await.unwrap();
     assert_eq!(log.count("repair the certificate"), 2, "{:?}", log.lines());
-    let advice = lock.advice().await.unwrap();
+    let advice = lock.findings().await.unwrap().advice;
     assert_eq!(advice.iter().filter(|advice| advice.found.contains("TLS failed")).count(), 2, "{advice:?}");
 
     let error = config(3).connect().await.unwrap_err();

@@ -63,11 +63,11 @@ async fn doctor_mentions_the_setting_and_reports_what_it_lacks() {
     let findings = lock.findings().await.unwrap();
     assert!(findings.advice.is_empty() && findings.unchecked.is_empty(), "{findings:?}");
     assert!(findings.remarks[0].contains("all locks stop while any of the 2 servers is away"), "{findings:?}");
-    let advice = connect(format!("{}&replicas=2", pair.url())).await.unwrap().advice().await.unwrap();
+    let advice = connect(format!("{}&replicas=2", pair.url())).await.unwrap().findings().await.unwrap().advice;
     assert_eq!(advice[0].found, "too few replicas for `replicas=2`: the master has 1 in sync");
 
     let _: Value = pair.master.ask(&["ACL", "SETUSER", "default", "-wait"]).await;
-    assert!(lock.advice().await.unwrap()[0].found.contains("`+wait`"));
+    assert!(lock.findings().await.unwrap().advice[0].found.contains("`+wait`"));
     let denied = Shell::new(url(&pair.master, PATIENT)).show("doctor").await;
     assert!(status(&denied) == 1 && text(&denied.stdout).contains("`+wait`"), "{denied:?}");
     assert!(!text(&denied.stdout).contains("start the server"), "{denied:?}");
