@@ -1,5 +1,8 @@
 //! The kinds of locks. The module `locks` exports them.
 
+// First, because the page of `Locker` lists its methods in the order of the modules.
+mod plain;
+
 pub(crate) mod all;
 pub(crate) mod any;
 pub(crate) mod keyed;
