@@ -18,7 +18,7 @@ use futures_util::{
     future::{join_all, try_join_all},
     stream,
 };
-use tasklock::{LockError, Locker, MemoryLock, synchronized};
+use tasklock::{LockError, Locker, MemoryLock, Ticket, When, synchronized};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -171,4 +171,60 @@ async fn schedules() {
         schedule(&lock).until(has_run.cancelled()).run(|_| combinators!(has_run, names));
         schedule(&lock).until(has_run.cancelled()).run_result(|_| combinators!(has_run, names).map(Ok::<(), BoxError>));
     }
+}
+
+/// Creates each future, and drops it unpolled.
+macro_rules! are_send {
+    ($($future:expr),+ $(,)?) => {{
+        fn is_send(_: impl Future + Send) {}
+        $(is_send($future);)+
+    }};
+}
+
+/// The other public futures take no body. The list of the public API does not show that they are `Send`.
+#[tokio::test]
+async fn all_other_futures_are_send() {
+    let lock = locker().await;
+    let time = Duration::from_secs(60);
+    let ticket = Ticket::new(time).unwrap();
+    are_send!(tasklock::connect(""), tasklock::connector(""), tasklock::from_env(), tasklock::connector_from_env());
+    are_send!(lock.acquire("a"), lock.try_acquire("a"), lock.acquire_if_free("a"), lock.availability("a", time));
+    are_send!(lock.inspect("a"), lock.inspect_all(NAMES), lock.break_lock("a"), lock.break_if_stale("a", time));
+    are_send!(lock.jobs(""), lock.job_statuses(""), lock.findings(), lock.ping(), lock.sweep(), lock.shutdown());
+    are_send!(lock.list("").next());
+
+    macro_rules! acquisitions_are_send {
+        ($($kind:expr),+) => { $(are_send!($kind.acquire(), $kind.try_acquire(), $kind.acquire_if_free());)+ };
+    }
+    let pool = lock.pool("pool");
+    acquisitions_are_send!(
+        lock.key("a"),
+        lock.all(NAMES),
+        lock.any(NAMES),
+        lock.reentrant("a", "b"),
+        pool,
+        pool.member("a")
+    );
+    let rw = lock.rw("a");
+    are_send!(rw.read(), rw.try_read(), rw.read_if_free(), rw.write(), rw.try_write(), rw.write_if_free());
+    are_send!(pool.assign(NAMES), pool.extend(NAMES), pool.shrink(NAMES), pool.clear(), pool.members(), pool.health());
+    are_send!(pool.len(), pool.is_empty(), pool.contains("a"), pool.inspect("a"), pool.inspect_all(NAMES));
+    are_send!(pool.member("a").inspect(), pool.scan().next());
+    let value = lock.value("a");
+    are_send!(value.get(), value.set("", time), value.set_if(When::Absent, "", time), value.delete_if(When::Always));
+    let job = lock.job("a");
+    are_send!(job.status(), job.last_run(), job.forget(UNIX_EPOCH), job.forget_all());
+    are_send!(job.pause(""), job.pause_new(""), job.stop(""), job.unpause());
+    are_send!(lock.once("a", time).latest(), lock.once("a", time).forget(), lock.leader("a").step_down());
+    let parked = lock.ticket("a", &ticket);
+    are_send!(parked.renew(), parked.resume(), parked.release());
+
+    let guard = lock.acquire("guard").await.unwrap();
+    are_send!(guard.lost(), guard.ended(), guard.extend(time), guard.downgrade(), guard.set_value("", time));
+    are_send!(guard.release(), lock.acquire("parked").await.unwrap().park(&ticket, ""));
+    let guards = lock.all(NAMES).acquire().await.unwrap();
+    are_send!(guards.lost(), guards.release(), pool.acquire().await.unwrap().release());
+    let guard = lock.reentrant("reentrant", "owner").acquire().await.unwrap();
+    are_send!(guard.extend(time), guard.set_value("", time), guard.release());
+    are_send!(async { parked.resume().await?.park().await }, async { parked.resume().await?.release().await });
 }
