@@ -58,7 +58,7 @@ fn options_become_calls() {
     for call in [
         "IntoLocker::into_locker(&(self.l))",
         ".ttl(a).wait(b).on_lost(::tasklock::OnLost::Finish).release_mode(::tasklock::ReleaseMode::Background)",
-        "synchronized_with(move|lease|asyncmove",
+        "into_synchronized(move|lease|asyncmove",
     ] {
         assert!(code.contains(call), "{call} in {code}");
     }
