@@ -69,6 +69,26 @@ impl Files {
         }
     }
 
+    /// Fails if the profile has two sets of credentials, so that the application's own SDK may use the other one.
+    pub fn check_one_login(&self) -> Result<(), String> {
+        let of_sdk = self.with_default_of_sdk();
+        if let Some((name, source)) = of_sdk.replaced_source(self.profile()) {
+            return Err(format!(
+                "the AWS profile {name:?} has both `{source}` and keys in {}: remove the keys, or remove `{source}` to \
+                 sign with the keys",
+                named(&self.credentials.path)
+            ));
+        }
+        let is_same = of_sdk.login(self.profile()) == self.profiles.login(self.profile());
+        if is_same { Ok(()) } else { Err(self.two_defaults("credentials")) }
+    }
+
+    /// Fails if the application's own SDK finds another region in the profile.
+    pub fn check_one_region(&self) -> Result<(), String> {
+        let is_same = self.with_default_of_sdk().region(self.profile()) == self.profiles.region(self.profile());
+        if is_same { Ok(()) } else { Err(self.two_defaults("regions")) }
+    }
+
     /// Returns whether any file defines the profile.
     #[must_use]
     pub fn has_profile(&self) -> bool {
@@ -128,6 +148,23 @@ impl Files {
         self.named.as_deref().unwrap_or("default")
     }
 
+    /// Returns the profiles without a `[default]` that the SDK ignores: it prefers `[profile default]` in any order.
+    fn with_default_of_sdk(&self) -> Profiles {
+        let mut config = self.config.document.clone();
+        if config.sections.contains_key("profile default") {
+            config.headers.retain(|header| header != "default");
+        }
+        Profiles::new(&config, &self.credentials.document)
+    }
+
+    fn two_defaults(&self, difference: &str) -> String {
+        format!(
+            "`[profile default]` and `[default]` in {} lead to different {difference}: remove one of them; the AWS \
+             CLI uses `[default]`, and the AWS SDK uses `[profile default]`",
+            named(&self.config.path)
+        )
+    }
+
     fn undefined(&self, name: &str, advice: &str) -> String {
         let [config, credentials] = [&self.config, &self.credentials].map(|file| named(&file.path));
         format!("no AWS file defines the profile {name:?}: {advice}, or add it to {config} or {credentials}")
@@ -181,4 +218,5 @@ pub fn fuzz(content: &[u8]) {
     let file = || File::new(PathBuf::from("config"), content);
     let files = Files::new(file(), file(), None);
     _ = (files.check(), files.has_profile(), files.token_of_profile(), files.text());
+    _ = (files.check_one_login(), files.check_one_region());
 }

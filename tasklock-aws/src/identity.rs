@@ -3,7 +3,7 @@
 //! If a profile has settings of several sources, the AWS SDK may choose another source than the AWS CLI. So [`Profiles`]
 //! removes the settings that would mislead the SDK.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, iter};
 
 use crate::syntax::{Document, Section, render};
 
@@ -27,9 +27,12 @@ pub(crate) struct Profiles {
     by_name: BTreeMap<String, Section>,
     /// The sections to which a profile can refer, by their headers.
     shared: BTreeMap<String, Section>,
+    /// For each profile whose keys in the credentials file replace another source, the setting of that source.
+    replaced: BTreeMap<String, &'static str>,
 }
 
 /// Where the `source_profile` chain of a profile ends.
+#[derive(PartialEq)]
 pub(crate) enum Source {
     /// The profile names no source of credentials.
     None,
@@ -56,8 +59,10 @@ impl Profiles {
             let profile = profiles.by_name.entry(name.to_owned()).or_default();
             profile.extend(section);
             // Keys come before these two sources only if they are in the credentials file.
-            if has_keys {
-                remove_settings(profile, &["login_session", "credential_process"]);
+            for source in ["credential_process", "login_session"] {
+                if has_keys && profile.remove(source).is_some() {
+                    profiles.replaced.insert(name.to_owned(), source);
+                }
             }
         }
         for profile in profiles.by_name.values_mut() {
@@ -77,24 +82,49 @@ impl Profiles {
         self.shared.get(&format!("services {name}"))
     }
 
-    /// Follows the `source_profile` chain, as the SDK does.
+    /// Returns the source of a profile's credentials.
     pub(crate) fn source(&self, name: &str) -> Source {
-        let Some(mut profile) = self.get(name) else { return Source::None };
+        self.follow(name).1
+    }
+
+    /// Returns all that decides a profile's credentials: its roles, and their source.
+    pub(crate) fn login(&self, name: &str) -> (Vec<&String>, Source) {
+        let (chain, source) = self.follow(name);
+        (chain.into_iter().filter_map(|name| self.get(name)?.get("role_arn")).collect(), source)
+    }
+
+    /// If a profile gets its credentials from keys that replace another source, returns the profile that has both, and
+    /// the setting of that source.
+    pub(crate) fn replaced_source(&self, name: &str) -> Option<(&String, &&'static str)> {
+        let (chain, Source::Settings(source)) = self.follow(name) else { return None };
+        self.replaced.get_key_value(*chain.last()?).filter(|_| source.contains_key(ACCESS_KEY))
+    }
+
+    /// Returns the first region along `source_profile`, as the SDK does.
+    pub(crate) fn region(&self, name: &str) -> Option<&String> {
+        let chain = iter::successors(self.get(name), |profile| self.get(profile.get("source_profile")?));
+        // The limit ends a circle.
+        chain.take(self.by_name.len()).find_map(|profile| profile.get("region"))
+    }
+
+    /// Follows the `source_profile` chain, as the SDK does. Returns the names of its profiles, and its end.
+    fn follow<'a>(&'a self, name: &'a str) -> (Vec<&'a str>, Source) {
+        let mut chain = vec![name];
+        let Some(mut profile) = self.get(name) else { return (chain, Source::None) };
         let has_role = profile.contains_key("role_arn");
-        let mut visited = vec![name];
         while assumes_role(profile) {
-            let source = profile.get("source_profile").filter(|source| !visited.contains(&source.as_str()));
+            let source = profile.get("source_profile").filter(|source| !chain.contains(&source.as_str()));
             let Some(source) = source else { break };
-            let Some(next) = self.get(source) else { return Source::Undefined(source.clone()) };
+            let Some(next) = self.get(source) else { return (chain, Source::Undefined(source.clone())) };
+            chain.push(source);
             // In a source profile, fixed keys come before all other settings.
             if STATIC_CREDENTIALS[..2].iter().all(|key| next.contains_key(*key)) {
-                return Source::Settings(select_settings(next, STATIC_CREDENTIALS));
+                return (chain, Source::Settings(select_settings(next, STATIC_CREDENTIALS)));
             }
-            visited.push(source);
             profile = next;
         }
         let source = SOURCES.iter().map(|names| select_settings(profile, names)).find(|settings| !settings.is_empty());
-        source.or(has_role.then(Section::new)).map_or(Source::None, Source::Settings)
+        (chain, source.or(has_role.then(Section::new)).map_or(Source::None, Source::Settings))
     }
 
     /// Returns a config file for the SDK, in which each profile has its [`name_for_sdk`].
@@ -120,7 +150,7 @@ pub(crate) fn name_for_sdk(name: &str) -> String {
 /// Removes the settings that are no source of credentials for the AWS CLI, but would hide a later source from the SDK.
 fn remove_incomplete_sources(profile: &mut Section) {
     if !profile.contains_key("sso_account_id") && !profile.contains_key("sso_role_name") {
-        remove_settings(profile, SINGLE_SIGN_ON);
+        profile.retain(|name, _| !SINGLE_SIGN_ON.contains(&name.as_str()));
     }
     let has_later_source = SOURCES[1..].iter().copied().flatten().any(|name| profile.contains_key(*name));
     if has_later_source && !assumes_role(profile) {
@@ -148,10 +178,6 @@ fn unquote_keys(profile: &mut Section) {
 /// Returns whether the profile has a role that needs the credentials of another source.
 pub(crate) fn assumes_role(profile: &Section) -> bool {
     profile.contains_key("role_arn") && !profile.contains_key(TOKEN_FILE)
-}
-
-fn remove_settings(profile: &mut Section, names: &[&str]) {
-    profile.retain(|name, _| !names.contains(&name.as_str()));
 }
 
 fn select_settings(profile: &Section, names: &[&str]) -> Section {

@@ -63,7 +63,8 @@ fn a_secret_loses_its_quotes_only_with_its_access_key() {
 #[test]
 fn a_circle_of_roles_ends() {
     let circle = "[work]\nrole_arn = a\nsource_profile = base\n[base]\nrole_arn = b\nsource_profile = work\n";
-    assert!(files(b"", circle.as_bytes()).token_of_profile().is_none());
+    let files = files(b"", circle.as_bytes());
+    assert!(files.token_of_profile().is_none() && files.check_one_region().is_ok());
 }
 
 #[test]

@@ -2,7 +2,8 @@
 //!
 //! The order is that of the SDK: keys in the environment, the profile, and then the roles of a web identity, a container
 //! and an instance. The SDK would skip a source that is incomplete, so the client would sign as another identity, perhaps for
-//! another account's table. Here such a source is an error.
+//! another account's table. Here such a source is an error. So is a profile with two sources, of which the
+//! application's own SDK may choose the other one.
 
 use std::env;
 
@@ -58,6 +59,7 @@ async fn choose(files: &Files) -> Result<Choice, String> {
         return Err("AWS_ACCESS_KEY_ID is set without AWS_SECRET_ACCESS_KEY: set both, or neither".to_owned());
     }
     files.check()?;
+    files.check_one_login()?;
     warn_of_ignored_profile(files);
     if files.names_source() { Ok(Choice::Profile) } else { TokenSource::of_environment().map(Choice::Chain) }
 }

@@ -21,7 +21,7 @@ const SSO_LOGINS: [&str; 2] = ["98df91031e87f97bfc088c045be6442dc5d70b2a", "ee0b
 #[macro_export]
 macro_rules! aws_shape_tests {
     ($start:path) => {
-        $crate::aws_shape_tests!($start: keys, names, roles, sources, sso, tokens, settings);
+        $crate::aws_shape_tests!($start: keys, names, leftovers, spellings, roles, sources, sso, tokens, settings);
     };
     ($start:path: $($group:ident),*) => {
         $(

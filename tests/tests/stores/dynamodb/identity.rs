@@ -150,6 +150,24 @@ async fn a_misspelt_profile_is_named_before_its_region() {
 }
 
 #[tokio::test]
+async fn both_spellings_of_the_default_profile_must_agree_on_a_region_that_they_supply() {
+    let (emulator, _) = start().await;
+    let machine = Machine::new(&emulator, |port| emulator.url_at(port).replace(&format!("region={REGION}&"), "")).await;
+    machine.save(".aws/credentials", machine.profile("default"));
+    let save_with = |first: &str| {
+        let defaults = format!("[profile default]\nregion = {first}\n[default]\nregion = {REGION}\n");
+        machine.save(".aws/config", defaults + "[profile shop]\nrole_arn = arn\nsource_profile = default\n");
+    };
+    save_with("ap-south-1");
+    for variables in ["", "AWS_PROFILE=shop", "AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=hunter2"] {
+        machine.fails(variables, &["`[profile default]` and `[default]`", "different regions"]).await;
+    }
+    machine.logs_in(&format!("AWS_REGION={REGION}")).await;
+    save_with(REGION);
+    machine.logs_in("").await;
+}
+
+#[tokio::test]
 async fn an_empty_variable_names_no_profile() {
     let (_emulator, machine) = start().await;
     machine.save(".aws/credentials", machine.profile("default"));
