@@ -26,6 +26,8 @@ use tokio::{
 
 /// The time between two loads while the credentials are usable. Most loads only hit the source's cache.
 const REFRESH_AFTER: Duration = Duration::from_secs(5);
+/// The longest pause after a failed load, while the credentials are usable. Each load may open a browser.
+const RETRY_AFTER: Duration = Duration::from_mins(1);
 /// The time between a failed load and the next one, while no credentials are usable.
 const BACKOFF: Duration = Duration::from_millis(250);
 /// Credentials with less time left could expire before their request arrives.
@@ -37,7 +39,7 @@ const WARN_AFTER: Duration = Duration::from_secs(5);
 /// Provides the credentials of one client.
 pub struct Loader<T> {
     source: &'static str,
-    is_usable: fn(&T, Duration) -> bool,
+    time_left: fn(&T, Duration) -> Duration,
     is_fresh: fn(&T) -> bool,
     load: Box<dyn Fn() -> BoxFuture<'static, StepResult<T>> + Send + Sync>,
     state: Mutex<State<T>>,
@@ -55,25 +57,25 @@ struct State<T> {
 /// A result, and the time at which its load finished.
 type Dated<T> = (T, Instant);
 
-/// Returns whether credentials with this expiry are still valid when a request arrives.
+/// Returns for how long credentials with this expiry can still sign a request.
 #[must_use]
-pub fn outlasts_request(expiry: Option<SystemTime>) -> bool {
-    expiry.is_none_or(|expiry| expiry > SystemTime::now() + EXPIRY_MARGIN)
+pub fn time_to_sign(expiry: Option<SystemTime>, now: SystemTime) -> Duration {
+    expiry.map_or(Duration::MAX, |expiry| expiry.duration_since(now + EXPIRY_MARGIN).unwrap_or_default())
 }
 
 impl<T: Clone + Send + Sync + 'static> Loader<T> {
     /// Creates a loader. `source` names the source in log messages. If a refresh is slow or fails, the previous
-    /// credentials are reused while `is_usable` accepts them and their age.
+    /// credentials are reused until `time_left`, which gets them and their age, returns zero.
     pub fn new<F>(
         source: &'static str,
-        is_usable: fn(&T, Duration) -> bool,
+        time_left: fn(&T, Duration) -> Duration,
         load: impl Fn() -> F + Send + Sync + 'static,
     ) -> Self
     where
         F: Future<Output = StepResult<T>> + Send + 'static,
     {
         let state = Mutex::new(State { last: None, failure: None, loading: None, has_warned: false });
-        Loader { source, is_usable, is_fresh: |_| false, load: Box::new(move || load().boxed()), state }
+        Loader { source, time_left, is_fresh: |_| false, load: Box::new(move || load().boxed()), state }
     }
 
     /// Starts no refresh while `is_fresh` accepts the credentials. Use this if the source has no cache of its own.
@@ -99,14 +101,16 @@ impl<T: Clone + Send + Sync + 'static> Loader<T> {
             {
                 return Ok(fresh.clone());
             }
-            let usable =
-                last.as_ref().filter(|(old, at)| (self.is_usable)(old, at.elapsed())).map(|(old, _)| old.clone());
+            let age = last.as_ref().map_or(Duration::ZERO, |(_, at)| at.elapsed());
+            let time_left = last.as_ref().map_or(Duration::ZERO, |(old, _)| (self.time_left)(old, age));
+            let usable = last.as_ref().filter(|_| !time_left.is_zero()).map(|(old, _)| old.clone());
             if let Some((error, ended)) = failure {
                 if let Some(usable) = &usable {
                     if !mem::replace(has_warned, true) {
                         warn(format_args!("using the previous credentials while they last: {error}"));
                     }
-                    if ended.elapsed() < REFRESH_AFTER {
+                    // Short-lived credentials get a shorter pause, so that a retry comes before they expire.
+                    if ended.elapsed() < (age.saturating_add(time_left) / 4).clamp(REFRESH_AFTER, RETRY_AFTER) {
                         return Ok(usable.clone());
                     }
                 } else if has_waited || *ended > called {

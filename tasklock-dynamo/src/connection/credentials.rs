@@ -5,7 +5,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, SystemTime},
@@ -20,11 +20,16 @@ use aws_sdk_dynamodb::config::{ConfigBag, ResolveCachedIdentity, RuntimeComponen
 use aws_smithy_runtime_api::client::identity::{
     Identity, IdentityFuture, ResolveIdentity as _, SharedIdentityResolver,
 };
-use tasklock_aws::{Charset, Files, Loader, TokenSource, check_credentials, outlasts_request, sdk};
+use tasklock_aws::{Charset, Files, Loader, TokenSource, check_credentials, sdk, time_to_sign};
 use tasklock_connect::tls_failure;
-use tasklock_core::backend::{BackendError, StepResult};
+use tasklock_core::{
+    __private::lock,
+    backend::{BackendError, StepResult},
+};
 use tokio::time::timeout;
 
+#[cfg(test)]
+use self::tests::now;
 use super::repeat::retry_if;
 
 /// After this time, a load counts as failed, and the next request starts another one.
@@ -43,9 +48,11 @@ pub(super) enum Source {
 #[derive(Clone, Debug)]
 pub(super) struct BackgroundCredentials {
     loader: Arc<Loader<Arc<Loaded>>>,
-    /// The credentials that the SDK has got last.
-    current: Arc<Mutex<Option<Arc<Loaded>>>>,
+    current: Current,
 }
+
+/// The credentials that the SDK has got last.
+type Current = Arc<Mutex<Option<Arc<Loaded>>>>;
 
 #[derive(Debug)]
 struct Loaded {
@@ -58,19 +65,23 @@ struct Loaded {
 
 impl Loaded {
     fn new(credentials: Credentials) -> Self {
-        let now = SystemTime::now();
+        let now = now();
         let expiry = credentials.expiry().unwrap_or(now + ASSUMED_LIFETIME);
         // The rest of the lifetime bridges an outage of the issuer.
         let refresh_at = now + expiry.duration_since(now).unwrap_or_default() / 2;
         Loaded { credentials, refresh_at, expiry, is_rejected: AtomicBool::new(false) }
     }
 
+    fn time_left(&self) -> Duration {
+        if self.is_rejected.load(Ordering::Relaxed) { Duration::ZERO } else { time_to_sign(Some(self.expiry), now()) }
+    }
+
     fn is_usable(&self) -> bool {
-        outlasts_request(Some(self.expiry)) && !self.is_rejected.load(Ordering::Relaxed)
+        !self.time_left().is_zero()
     }
 
     fn is_fresh(&self) -> bool {
-        self.is_usable() && SystemTime::now() < self.refresh_at
+        self.is_usable() && now() < self.refresh_at
     }
 }
 
@@ -92,12 +103,15 @@ impl Source {
 impl BackgroundCredentials {
     pub(super) fn new(source: Source) -> Self {
         let source = Arc::new(source);
-        let loader = Loader::new("the AWS SDK", |old: &Arc<Loaded>, _| old.is_usable(), move || load(source.clone()));
-        BackgroundCredentials { loader: Arc::new(loader.caching_while(|old| old.is_fresh())), current: Arc::default() }
+        let current = Current::default();
+        let previous = current.clone();
+        let load = move || load(source.clone(), previous.clone());
+        let loader = Loader::new("the AWS SDK", |old: &Arc<Loaded>, _| old.time_left(), load);
+        BackgroundCredentials { loader: Arc::new(loader.caching_while(|old| old.is_fresh())), current }
     }
 
     fn reject(&self, rejected: &Credentials) {
-        let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = lock(&self.current);
         if let Some(loaded) = current.as_ref().filter(|loaded| loaded.credentials == *rejected) {
             loaded.is_rejected.store(true, Ordering::Relaxed);
         }
@@ -132,17 +146,18 @@ impl ProvideCredentials for BackgroundCredentials {
         };
         future::ProvideCredentials::new(async move {
             let loaded = self.loader.credentials().await.map_err(for_sdk)?;
-            *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Some(loaded.clone());
+            *lock(&self.current) = Some(loaded.clone());
             Ok(loaded.credentials.clone())
         })
     }
 }
 
-async fn load(source: Arc<Source>) -> StepResult<Arc<Loaded>> {
-    let load_once = || source.load_once();
-    // Retry even permanent errors, because a file may be half-written. Skip TLS failures, which the SDK has already
-    // retried.
-    let loaded = timeout(LOAD_TIMEOUT, retry_if(|error: &BackendError| tls_failure(error).is_none(), load_once)).await;
+async fn load(source: Arc<Source>, previous: Current) -> StepResult<Arc<Loaded>> {
+    // Without usable credentials, retry even permanent errors, because a file may be half-written. Skip TLS failures,
+    // which the SDK has already retried.
+    let is_urgent = || lock(&previous).as_ref().is_none_or(|previous| !previous.is_usable());
+    let needs_retry = |error: &BackendError| is_urgent() && tls_failure(error).is_none();
+    let loaded = timeout(LOAD_TIMEOUT, retry_if(needs_retry, || source.load_once())).await;
     let credentials =
         loaded.map_err(|_| BackendError::transient(format!("no credentials within {LOAD_TIMEOUT:?}")))??;
     check_credentials(credentials.access_key_id(), credentials.session_token(), Charset::Unicode)
@@ -150,14 +165,85 @@ async fn load(source: Arc<Source>) -> StepResult<Arc<Loaded>> {
     Ok(Arc::new(Loaded::new(credentials)))
 }
 
+/// Returns the time of this machine. Tests replace it with paused time.
+#[cfg(not(test))]
+fn now() -> SystemTime {
+    SystemTime::now()
+}
+
 #[cfg(test)]
 mod tests {
-    use std::{future::pending, sync::atomic::AtomicU32};
+    use std::{
+        future::{pending, ready},
+        sync::atomic::AtomicU32,
+    };
 
     use aws_credential_types::credential_fn::provide_credentials_fn;
-    use tokio::time::sleep;
+    use tokio::time::{Instant, sleep};
 
     use super::*;
+
+    const HOUR: Duration = Duration::from_hours(1);
+
+    /// The time of this machine, which follows paused time.
+    pub(super) fn now() -> SystemTime {
+        thread_local!(static START: (SystemTime, Instant) = (SystemTime::now(), Instant::now()));
+        START.with(|(time, instant)| *time + instant.elapsed())
+    }
+
+    /// A source that numbers its keys by its runs.
+    #[derive(Clone, Default)]
+    struct Issuer {
+        runs: Arc<Mutex<Vec<Instant>>>,
+        fails: Arc<AtomicBool>,
+    }
+
+    impl Issuer {
+        fn cache(&self, expiry: impl Fn() -> SystemTime + Send + Sync + 'static) -> BackgroundCredentials {
+            let issuer = self.clone();
+            let source = provide_credentials_fn(move || {
+                let mut runs = lock(&issuer.runs);
+                let keys = Credentials::new(runs.len().to_string(), "hunter2", None, Some(expiry()), "test");
+                runs.push(Instant::now());
+                let fails = issuer.fails.load(Ordering::Relaxed);
+                ready(if fails { Err(CredentialsError::provider_error("down")) } else { Ok(keys) })
+            });
+            BackgroundCredentials::new(Source::Chain(SharedCredentialsProvider::new(source), None))
+        }
+
+        fn fail(&self, fails: bool) {
+            self.fails.store(fails, Ordering::Relaxed);
+        }
+
+        fn runs(&self) -> usize {
+            lock(&self.runs).len()
+        }
+    }
+
+    /// Sends a request in each second, which must get these credentials at once.
+    async fn assert_serves(cache: &BackgroundCredentials, expected: &Credentials, minutes: u32) {
+        for second in 1..=minutes * 60 {
+            sleep(Duration::from_secs(1)).await;
+            let served = timeout(Duration::ZERO, cache.provide_credentials()).await;
+            assert!(matches!(&served, Ok(Ok(keys)) if keys == expected), "after {second} s: {served:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failing_source_runs_once_a_minute_while_the_credentials_are_usable() {
+        let issuer = Issuer::default();
+        let cache = issuer.cache(|| now() + HOUR);
+        let first = cache.provide_credentials().await.unwrap();
+        issuer.fail(true);
+        assert_serves(&cache, &first, 59).await;
+        assert!((29..=31).contains(&issuer.runs()), "{} runs", issuer.runs());
+
+        sleep(Duration::from_mins(1)).await;
+        cache.provide_credentials().await.unwrap_err();
+        issuer.fail(false);
+        let next = timeout(Duration::from_secs(1), cache.provide_credentials()).await;
+        assert_ne!(next.unwrap().unwrap(), first);
+    }
 
     /// Whether a request gets credentials in time, if their source hangs after it has delivered some with this lifetime.
     async fn survives_a_hanging_refresh(lifetime: Option<Duration>) -> bool {
@@ -168,7 +254,7 @@ mod tests {
                 if hangs {
                     pending::<()>().await;
                 }
-                let expiry = lifetime.map(|lifetime| SystemTime::now() + lifetime);
+                let expiry = lifetime.map(|lifetime| now() + lifetime);
                 Ok(Credentials::new("test", "hunter2", None, expiry, "test"))
             }
         });
@@ -188,7 +274,7 @@ mod tests {
     #[test]
     fn the_refresh_begins_after_half_of_the_lifetime() {
         for (minutes, half) in [(Some(360), 10_800), (Some(2), 60), (None, 450)] {
-            let expiry = minutes.map(|minutes| SystemTime::now() + Duration::from_mins(minutes));
+            let expiry = minutes.map(|minutes| now() + Duration::from_mins(minutes));
             let loaded = Loaded::new(Credentials::new("test", "hunter2", None, expiry, "test"));
             let ahead = loaded.expiry.duration_since(loaded.refresh_at).unwrap();
             assert!((half - 10..=half).contains(&ahead.as_secs()), "{minutes:?}: {ahead:?}");

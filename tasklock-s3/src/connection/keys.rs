@@ -6,14 +6,18 @@ pub(crate) mod profile;
 #[cfg(test)]
 mod tests;
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use async_trait::async_trait;
 use object_store::{
     CredentialProvider, RetryConfig,
     aws::{AmazonS3Builder, AwsCredential, AwsCredentialProvider},
 };
-use tasklock_aws::{Charset, Loader, check_credentials, outlasts_request};
+use tasklock_aws::{Charset, Loader, check_credentials, time_to_sign};
 use tasklock_connect::Login;
 use tasklock_core::backend::{BackendError, StepResult};
 use tokio::time::timeout;
@@ -80,8 +84,7 @@ impl Keys {
                 Provider::ObjectStore(client.credentials().clone())
             }
         };
-        let is_usable = |old: &Expiring, age| age < USABLE_FOR && outlasts_request(old.expiry);
-        Ok(Keys::Role(Loader::new(name, is_usable, move || load(name, source.clone()))))
+        Ok(Keys::Role(Loader::new(name, time_left, move || load(name, source.clone()))))
     }
 
     pub(super) async fn current(&self) -> StepResult<Arc<AwsCredential>> {
@@ -98,6 +101,11 @@ impl Keys {
         check_credentials(&keys.key_id, keys.token.as_deref(), Charset::Ascii).map_err(BackendError::fatal)?;
         Ok(keys)
     }
+}
+
+/// Returns for how long keys of this age stay usable.
+fn time_left(keys: &Expiring, age: Duration) -> Duration {
+    USABLE_FOR.saturating_sub(age).min(time_to_sign(keys.expiry, SystemTime::now()))
 }
 
 async fn load(name: &'static str, source: Provider) -> StepResult<Expiring> {

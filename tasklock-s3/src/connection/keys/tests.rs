@@ -118,7 +118,7 @@ async fn a_failure_that_no_request_has_awaited_fails_no_later_request() {
 
 #[tokio::test(start_paused = true)]
 async fn many_callers_cause_few_requests_to_a_failing_source() {
-    for (age, max_requests) in [(FRESH, 3), (USABLE_FOR, 50)] {
+    for (age, expected) in [(FRESH, 1..=1), (USABLE_FOR, 2..=50)] {
         let issuer = Issuer::default();
         let keys = issuer.keys(INSTANCE);
         keys.current().await.unwrap();
@@ -133,7 +133,29 @@ async fn many_callers_cause_few_requests_to_a_failing_source() {
         };
         timeout(Duration::from_secs(10), join_all((0..100).map(|_| call_in_a_loop()))).await.unwrap_err();
         let requests = issuer.failed.load(SeqCst);
-        assert!((2..=max_requests).contains(&requests), "{requests} requests with keys of age {age:?}");
+        assert!(expected.contains(&requests), "{requests} requests with keys of age {age:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_lived_keys_get_a_retry_while_they_are_usable() {
+    for lifetime in [30, 60, 120, 900].map(Duration::from_secs) {
+        let loads = Arc::new(AtomicUsize::new(0));
+        let counted = loads.clone();
+        let load = move || {
+            let keys = Arc::new(AwsCredential { key_id: "key".into(), secret_key: "dummy".into(), token: None });
+            let keys = Expiring { keys, expiry: Some(SystemTime::now() + lifetime) };
+            let is_first = counted.fetch_add(1, SeqCst) == 0;
+            async move { if is_first { Ok(keys) } else { Err(BackendError::transient("down")) } }
+        };
+        let loader = Loader::new(PROFILE, time_left, load);
+        let usable_for = time_left(&loader.credentials().await.unwrap(), Duration::ZERO);
+        for _ in 1..usable_for.as_secs() {
+            sleep(Duration::from_secs(1)).await;
+            loader.credentials().await.unwrap();
+        }
+        let failures = loads.load(SeqCst) - 1;
+        assert!((2..=4).contains(&failures), "{failures} failed loads for keys that last {lifetime:?}");
     }
 }
 
