@@ -36,6 +36,8 @@ use super::repeat::retry_if;
 const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// The lifetime of credentials without an expiry, as in the SDK. Their source may have replaced them.
 const ASSUMED_LIFETIME: Duration = Duration::from_mins(15);
+/// When to refresh credentials that had already expired when they were loaded.
+const REFRESH_EXPIRED_AFTER: Duration = Duration::from_mins(1);
 
 /// Where the credentials of a client come from.
 pub(super) enum Source {
@@ -58,7 +60,9 @@ type Current = Arc<Mutex<Option<Arc<Loaded>>>>;
 struct Loaded {
     credentials: Credentials,
     refresh_at: SystemTime,
-    expiry: SystemTime,
+    /// `None` if the credentials were loaded after their expiry. AWS accepts such credentials while the metadata
+    /// service cannot renew them, and this machine's clock may be wrong, so only a rejection ends them.
+    expiry: Option<SystemTime>,
     /// Whether AWS has answered that they have expired.
     is_rejected: AtomicBool,
 }
@@ -67,13 +71,14 @@ impl Loaded {
     fn new(credentials: Credentials) -> Self {
         let now = now();
         let expiry = credentials.expiry().unwrap_or(now + ASSUMED_LIFETIME);
+        let lifetime = expiry.duration_since(now).ok();
         // The rest of the lifetime bridges an outage of the issuer.
-        let refresh_at = now + expiry.duration_since(now).unwrap_or_default() / 2;
-        Loaded { credentials, refresh_at, expiry, is_rejected: AtomicBool::new(false) }
+        let refresh_at = now + lifetime.map_or(REFRESH_EXPIRED_AFTER, |lifetime| lifetime / 2);
+        Loaded { credentials, refresh_at, expiry: lifetime.and(Some(expiry)), is_rejected: AtomicBool::new(false) }
     }
 
     fn time_left(&self) -> Duration {
-        if self.is_rejected.load(Ordering::Relaxed) { Duration::ZERO } else { time_to_sign(Some(self.expiry), now()) }
+        if self.is_rejected.load(Ordering::Relaxed) { Duration::ZERO } else { time_to_sign(self.expiry, now()) }
     }
 
     fn is_usable(&self) -> bool {
@@ -245,6 +250,47 @@ mod tests {
         assert_ne!(next.unwrap().unwrap(), first);
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn credentials_that_arrive_expired_serve_until_aws_rejects_them() {
+        let issuer = Issuer::default();
+        let cache = issuer.cache(|| now() - HOUR);
+        let first = cache.provide_credentials().await.unwrap();
+        issuer.fail(true);
+        assert_serves(&cache, &first, 40).await;
+
+        cache.reject(&first);
+        cache.provide_credentials().await.unwrap_err();
+        issuer.fail(false);
+        let next = timeout(Duration::from_secs(1), cache.provide_credentials()).await;
+        assert_ne!(next.unwrap().unwrap(), first);
+    }
+
+    /// Each key lasts an hour by the clock of AWS, which then rejects it.
+    #[tokio::test(start_paused = true)]
+    async fn keys_rotate_although_the_clock_is_wrong() {
+        for minutes_ahead in [-120, -20, 0, 20, 59, 120] {
+            let issuer = Issuer::default();
+            let apparent_lifetime = 60_i64 - minutes_ahead;
+            let distance = Duration::from_mins(apparent_lifetime.unsigned_abs());
+            let cache = issuer.cache(move || if apparent_lifetime > 0 { now() + distance } else { now() - distance });
+            let is_accepted = |keys: &Credentials| {
+                let run: usize = keys.access_key_id().parse().unwrap();
+                lock(&issuer.runs)[run].elapsed() < HOUR
+            };
+            for _ in 0..3 * 360 {
+                let keys = cache.provide_credentials().await.unwrap();
+                if !is_accepted(&keys) {
+                    assert_eq!(minutes_ahead, -120, "the refresh was late");
+                    cache.reject(&keys);
+                    assert!(is_accepted(&cache.provide_credentials().await.unwrap()));
+                }
+                sleep(Duration::from_secs(10)).await;
+            }
+            let max_runs = if minutes_ahead == 59 { 360 } else { 180 };
+            assert!(issuer.runs() <= max_runs, "{} runs, {minutes_ahead} minutes ahead", issuer.runs());
+        }
+    }
+
     /// Whether a request gets credentials in time, if their source hangs after it has delivered some with this lifetime.
     async fn survives_a_hanging_refresh(lifetime: Option<Duration>) -> bool {
         let has_answered = AtomicBool::new(false);
@@ -276,7 +322,7 @@ mod tests {
         for (minutes, half) in [(Some(360), 10_800), (Some(2), 60), (None, 450)] {
             let expiry = minutes.map(|minutes| now() + Duration::from_mins(minutes));
             let loaded = Loaded::new(Credentials::new("test", "hunter2", None, expiry, "test"));
-            let ahead = loaded.expiry.duration_since(loaded.refresh_at).unwrap();
+            let ahead = loaded.expiry.unwrap().duration_since(loaded.refresh_at).unwrap();
             assert!((half - 10..=half).contains(&ahead.as_secs()), "{minutes:?}: {ahead:?}");
         }
     }

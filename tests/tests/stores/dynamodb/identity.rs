@@ -206,6 +206,15 @@ mod long {
         }
     }
 
+    /// The issuer hands out expired keys, and fails from then on.
+    #[tokio::test]
+    async fn expired_keys_that_aws_accepts_keep_a_lock() {
+        let (_emulator, machine) = start().await;
+        let variables = format!("AWS_CONTAINER_CREDENTIALS_FULL_URI=MOCK/once TASKLOCK_URL={}&ttl=9s", machine.url());
+        let run = machine.run_program(&variables, &["/bin/sleep", "16"]).await;
+        assert_eq!(run.status, 0, "{run:?}");
+    }
+
     /// Either the request to DynamoDB times out first, or the SDK gives up with the reply of STS.
     #[tokio::test]
     async fn a_long_outage_of_sts_is_named() {
