@@ -8,19 +8,18 @@
 //! soon as the source does. A backoff keeps the number of loads independent of the number of requests.
 
 use std::{
-    fmt, mem,
-    pin::pin,
+    fmt,
     time::{Duration, SystemTime},
 };
 
-use futures_util::{FutureExt as _, future::BoxFuture};
+use futures_util::future::{BoxFuture, FutureExt as _, OptionFuture};
 use tasklock_core::{
     __private::warn,
     backend::{BackendError, StepResult},
 };
 use tokio::{
     sync::Mutex,
-    task::JoinHandle,
+    task::{JoinError, JoinHandle},
     time::{Instant, sleep_until, timeout},
 };
 
@@ -38,7 +37,6 @@ const WARN_AFTER: Duration = Duration::from_secs(5);
 
 /// Provides the credentials of one client.
 pub struct Loader<T> {
-    source: &'static str,
     time_left: fn(&T, Duration) -> Duration,
     is_fresh: fn(&T) -> bool,
     load: Box<dyn Fn() -> BoxFuture<'static, StepResult<T>> + Send + Sync>,
@@ -50,8 +48,16 @@ struct State<T> {
     /// The error of the latest load, if that has failed.
     failure: Option<Dated<BackendError>>,
     loading: Option<JoinHandle<Dated<StepResult<T>>>>,
-    /// Whether a failed load has been logged since `last` was loaded.
-    has_warned: bool,
+}
+
+/// What the loader has for a request.
+enum Supply<T> {
+    /// The credentials need no refresh, or the pause after a failed refresh is not over.
+    Ready(T),
+    /// The credentials are usable, and their refresh is due.
+    Stale(T),
+    /// No credentials are usable.
+    Missing,
 }
 
 /// A result, and the time at which its load finished.
@@ -64,105 +70,94 @@ pub fn time_to_sign(expiry: Option<SystemTime>, now: SystemTime) -> Duration {
 }
 
 impl<T: Clone + Send + Sync + 'static> Loader<T> {
-    /// Creates a loader. `source` names the source in log messages. If a refresh is slow or fails, the previous
-    /// credentials are reused until `time_left`, which gets them and their age, returns zero.
-    pub fn new<F>(
+    /// Creates a loader. `source` names the source in log messages. No refresh starts while `is_fresh` accepts the
+    /// credentials. If a refresh is slow or fails, they serve until `time_left`, which also gets their age, is zero.
+    pub fn new<F: Future<Output = StepResult<T>> + Send + 'static>(
         source: &'static str,
         time_left: fn(&T, Duration) -> Duration,
+        is_fresh: fn(&T) -> bool,
         load: impl Fn() -> F + Send + Sync + 'static,
-    ) -> Self
-    where
-        F: Future<Output = StepResult<T>> + Send + 'static,
-    {
-        let state = Mutex::new(State { last: None, failure: None, loading: None, has_warned: false });
-        Loader { source, time_left, is_fresh: |_| false, load: Box::new(move || load().boxed()), state }
-    }
-
-    /// Starts no refresh while `is_fresh` accepts the credentials. Use this if the source has no cache of its own.
-    #[must_use]
-    pub fn caching_while(self, is_fresh: fn(&T) -> bool) -> Self {
-        Loader { is_fresh, ..self }
+    ) -> Self {
+        let state = Mutex::new(State { last: None, failure: None, loading: None });
+        Loader { time_left, is_fresh, load: Box::new(move || warn_if_slow(source, load().boxed()).boxed()), state }
     }
 
     /// Returns the credentials, and refreshes them if necessary. After the first successful load, all errors are
-    /// transient.
-    ///
-    /// # Cancel safety
-    ///
-    /// If this future is dropped, the next one waits for the same load.
+    /// transient. If this future is dropped, the next one waits for the same load.
     pub async fn credentials(&self) -> StepResult<T> {
         let called = Instant::now();
-        let State { last, failure, loading, has_warned } = &mut *self.state.lock().await;
-        let mut has_waited = false;
-        // A load may have ended long before this request, so its result is checked like any other.
-        loop {
-            if let Some((fresh, _)) =
-                last.as_ref().filter(|(it, at)| at.elapsed() < REFRESH_AFTER || (self.is_fresh)(it))
-            {
-                return Ok(fresh.clone());
-            }
-            let age = last.as_ref().map_or(Duration::ZERO, |(_, at)| at.elapsed());
-            let time_left = last.as_ref().map_or(Duration::ZERO, |(old, _)| (self.time_left)(old, age));
-            let usable = last.as_ref().filter(|_| !time_left.is_zero()).map(|(old, _)| old.clone());
-            if let Some((error, ended)) = failure {
-                if let Some(usable) = &usable {
-                    if !mem::replace(has_warned, true) {
-                        warn(format_args!("using the previous credentials while they last: {error}"));
-                    }
-                    // Short-lived credentials get a shorter pause, so that a retry comes before they expire.
-                    if ended.elapsed() < (age.saturating_add(time_left) / 4).clamp(REFRESH_AFTER, RETRY_AFTER) {
-                        return Ok(usable.clone());
-                    }
-                } else if has_waited || *ended > called {
-                    return Err(if last.is_some() { error.to_transient() } else { error.clone() });
-                }
-            }
-            let start = failure.as_ref().map_or(called, |(_, ended)| *ended + BACKOFF);
-            let load = loading.get_or_insert_with(|| self.spawn_load(start));
-            let is_running = !load.is_finished();
-            if let Some(usable) = usable.filter(|_| is_running) {
-                return Ok(usable);
-            }
-            let (loaded, ended) =
-                load.await.unwrap_or_else(|error| (Err(BackendError::transient(error.to_string())), Instant::now()));
-            *loading = None;
+        let state = &mut *self.state.lock().await;
+        let has_result = state.loading.as_ref().is_some_and(JoinHandle::is_finished);
+        if has_result && let Err((error, ended)) = self.finish_load(state).await {
             // A slow first load may fail between two attempts of `connect`, which must still report the cause.
-            has_waited = is_running || (last.is_none() && ended.elapsed() < REFRESH_AFTER);
-            match loaded {
-                Ok(credentials) => {
-                    *last = Some((credentials, ended));
-                    *failure = None;
-                    *has_warned = false;
+            if state.last.is_none() && ended.elapsed() < REFRESH_AFTER {
+                return Err(error);
+            }
+        }
+        loop {
+            match (self.supply(state), &state.failure) {
+                (Supply::Ready(credentials), _) => return Ok(credentials),
+                (Supply::Stale(credentials), _) => {
+                    self.start_load(state);
+                    return Ok(credentials);
                 }
-                Err(error) => *failure = Some((error, ended)),
+                // This request has queued behind the failed load, so it has waited for that load, too.
+                (Supply::Missing, Some((error, ended))) if *ended > called => return Err(error.clone()),
+                (Supply::Missing, _) => self.finish_load(state).await.map_err(|(error, _)| error)?,
             }
         }
     }
 
-    fn spawn_load(&self, start: Instant) -> JoinHandle<Dated<StepResult<T>>> {
-        let load = warn_if_slow(self.source, (self.load)());
-        tokio::spawn(async move {
-            if start > Instant::now() {
-                sleep_until(start).await;
-            }
-            (load.await, Instant::now())
+    fn supply(&self, state: &State<T>) -> Supply<T> {
+        let Some((last, loaded)) = &state.last else { return Supply::Missing };
+        let age = loaded.elapsed();
+        let time_left = (self.time_left)(last, age);
+        // Short-lived credentials get a shorter pause, so that a retry comes before they expire.
+        let pause = (age.saturating_add(time_left) / 4).clamp(REFRESH_AFTER, RETRY_AFTER);
+        match &state.failure {
+            _ if age < REFRESH_AFTER || (self.is_fresh)(last) => Supply::Ready(last.clone()),
+            _ if time_left.is_zero() => Supply::Missing,
+            Some((_, ended)) if ended.elapsed() < pause => Supply::Ready(last.clone()),
+            _ => Supply::Stale(last.clone()),
+        }
+    }
+
+    /// Returns the load in flight, or else starts one.
+    fn start_load<'a>(&self, state: &'a mut State<T>) -> &'a mut JoinHandle<Dated<StepResult<T>>> {
+        state.loading.get_or_insert_with(|| {
+            let backoff = state.failure.as_ref().map(|(_, ended)| sleep_until(*ended + BACKOFF));
+            let load = (self.load)();
+            tokio::spawn(OptionFuture::from(backoff).then(async |_| (load.await, Instant::now())))
         })
+    }
+
+    /// Waits for the load in flight or for a new one, and records its result.
+    async fn finish_load(&self, state: &mut State<T>) -> Result<(), Dated<BackendError>> {
+        let crashed = |error: JoinError| (Err(BackendError::transient(error.to_string())), Instant::now());
+        let (result, ended) = self.start_load(state).await.unwrap_or_else(crashed);
+        state.loading = None;
+        match result {
+            Ok(credentials) => *state = State { last: Some((credentials, ended)), failure: None, loading: None },
+            Err(error) => {
+                if state.failure.is_none() && !matches!(self.supply(state), Supply::Missing) {
+                    warn(format_args!("using the previous credentials while they last: {error}"));
+                }
+                state.failure = Some((if state.last.is_some() { error.to_transient() } else { error }, ended));
+            }
+        }
+        state.failure.clone().map_or(Ok(()), Err)
     }
 }
 
 /// Runs `load`, and logs a warning that names the source if it is slow. A request that waits for the load would
 /// otherwise time out as if the store were down.
-async fn warn_if_slow<T>(source: &str, load: impl Future<Output = StepResult<T>>) -> StepResult<T> {
-    let mut load = pin!(load);
-    match timeout(WARN_AFTER, &mut load).await {
-        Ok(loaded) => loaded,
-        Err(_) => {
-            warn(format_args!(
-                "still waiting for credentials from {source}: if calls to the store time out, check STS or that source"
-            ));
-            load.await
-        }
+async fn warn_if_slow<T>(source: &str, mut load: BoxFuture<'_, T>) -> T {
+    if let Ok(loaded) = timeout(WARN_AFTER, &mut load).await {
+        return loaded;
     }
+    let advice = "if calls to the store time out, check STS or that source";
+    warn(format_args!("still waiting for credentials from {source}: {advice}"));
+    load.await
 }
 
 impl<T> fmt::Debug for Loader<T> {

@@ -111,8 +111,8 @@ impl BackgroundCredentials {
         let current = Current::default();
         let previous = current.clone();
         let load = move || load(source.clone(), previous.clone());
-        let loader = Loader::new("the AWS SDK", |old: &Arc<Loaded>, _| old.time_left(), load);
-        BackgroundCredentials { loader: Arc::new(loader.caching_while(|old| old.is_fresh())), current }
+        let loader = Loader::new("the AWS SDK", |old: &Arc<Loaded>, _| old.time_left(), |old| old.is_fresh(), load);
+        BackgroundCredentials { loader: Arc::new(loader), current }
     }
 
     fn reject(&self, rejected: &Credentials) {

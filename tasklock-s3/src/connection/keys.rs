@@ -84,7 +84,7 @@ impl Keys {
                 Provider::ObjectStore(client.credentials().clone())
             }
         };
-        Ok(Keys::Role(Loader::new(name, time_left, move || load(name, source.clone()))))
+        Ok(Keys::Role(Loader::new(name, time_left, |_| false, move || load(name, source.clone()))))
     }
 
     pub(super) async fn current(&self) -> StepResult<Arc<AwsCredential>> {

@@ -148,7 +148,7 @@ async fn short_lived_keys_get_a_retry_while_they_are_usable() {
             let is_first = counted.fetch_add(1, SeqCst) == 0;
             async move { if is_first { Ok(keys) } else { Err(BackendError::transient("down")) } }
         };
-        let loader = Loader::new(PROFILE, time_left, load);
+        let loader = Loader::new(PROFILE, time_left, |_| false, load);
         let usable_for = time_left(&loader.credentials().await.unwrap(), Duration::ZERO);
         for _ in 1..usable_for.as_secs() {
             sleep(Duration::from_secs(1)).await;
