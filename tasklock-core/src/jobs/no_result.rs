@@ -34,3 +34,9 @@ pub trait TermWithoutResult {}
 
 #[diagnostic::do_not_recommend]
 impl<F: Future<Output = ()>> TermWithoutResult for F {}
+
+/// Gives such a future the output `()`. A combinator would have the former output in its type, and the compiler could then
+/// not prove that the caller's task is `Send`.
+pub(crate) async fn without_output(work: impl Future) {
+    work.await;
+}

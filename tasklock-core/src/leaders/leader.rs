@@ -9,7 +9,6 @@ use std::{
     time::Duration,
 };
 
-use futures_util::FutureExt as _;
 use tokio::{select, sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -17,7 +16,11 @@ use super::term::{BETWEEN_TERMS, InstantEnds, Term, without_max_hold};
 use crate::{
     driver::driver::Driver,
     error::lock_error::LockError,
-    jobs::{events::log, no_result::TermWithoutResult, retry_rule::RetryRule},
+    jobs::{
+        events::log,
+        no_result::{TermWithoutResult, without_output},
+        retry_rule::RetryRule,
+    },
     kinds::keyed::KeyLock,
     locker::{guard::Guard, lease::Lease, locker::Locker, running},
     model::{
@@ -250,7 +253,7 @@ impl<S: Future> Campaign<S> {
         F: FnMut(Term) -> Fut,
         Fut: Future + TermWithoutResult,
     {
-        let work = move |term| work(term).map(drop);
+        let work = move |term| without_output(work(term));
         let lock = self.leader.lock.clone();
         let warn = |text| log(&lock, text, tracing::Level::WARN);
         run_leader(self, RetryRule::at_start_of_service(&lock, &warn), work).await

@@ -41,7 +41,7 @@ use tokio_util::sync::CancellationToken;
 use self::{instance::Instance, owned::WorkResult, settings::Settings, shard::Shard};
 use crate::{
     error::lock_error::{InvalidOption, LockError},
-    jobs::no_result::JobWithoutResult,
+    jobs::no_result::{JobWithoutResult, without_output},
     leaders::term::without_max_hold,
     locker::locker::Locker,
     model::key::name::IntoKey,
@@ -256,7 +256,7 @@ impl<S: Future> Sharding<S> {
         F: FnMut(Shard) -> Fut,
         Fut: Future + JobWithoutResult + Send + 'static,
     {
-        self.run_instance(move |shard| work(shard).map(|_| Ok(()))).await
+        self.run_instance(move |shard| without_output(work(shard)).map(Ok)).await
     }
 
     /// [`run`](Self::run) for work that can fail. Each shard gets a clone of `work`, so the closure can own a
