@@ -115,7 +115,7 @@ fn inside(outer: KeyLock, inner: impl Future<Output = Result<(), LockError>> + S
         sleep(S(1)).await;
         inner.await
     };
-    tokio::spawn(async { outer.synchronized(body).await? })
+    tokio::spawn(async move { outer.synchronized(body).await? })
 }
 
 fn nest(lock: &Locker, holds: &str, wants: &str) -> Task {
@@ -241,7 +241,7 @@ async fn every_way_to_nest_is_found() {
 async fn the_limit_of_a_caller_does_not_end_the_wait_of_a_detached_body() {
     let (lock, seen) = Counted::default().process("web", |builder| builder);
     let b = lock.key("b");
-    let detached = lock.key("a").synchronized_detached(async {
+    let detached = lock.key("a").synchronized_detached(async move {
         sleep(S(1)).await;
         b.synchronized(async {}).await
     });
@@ -309,7 +309,7 @@ async fn a_cycle_that_ends_without_a_failure_is_not_reported() {
         // The end of another lease cancels the wait.
         |lock| {
             let (middle, b) = (lock.key("middle").ttl(LONG).renew(Renew::Off), lock.key("b"));
-            inside(lock.key("a"), async { middle.synchronized(b.synchronized(async {})).await? })
+            inside(lock.key("a"), async move { middle.synchronized(b.synchronized(async {})).await? })
         },
         |lock| {
             let both = lock.all(["0", "b"]).ttl(LONG).renew(Renew::Off);
@@ -323,7 +323,7 @@ async fn a_cycle_that_ends_without_a_failure_is_not_reported() {
         // The body does not wait for a task that it has spawned, or for a detached body that it has dropped.
         |lock| {
             let b = lock.key("b");
-            inside(lock.key("a"), async {
+            inside(lock.key("a"), async move {
                 tokio::spawn(b.synchronized(async {}));
                 sleep(LONG).await;
                 Ok(())
@@ -432,11 +432,11 @@ async fn a_late_write_of_an_ended_wait_proves_nothing() {
         faults.next(Op::Change, Fault::Straggle(late));
         faults.always(Op::Change, Fault::Refuse);
         let (b, a) = (one.key("b"), two.key("a"));
-        let gives_up = inside(one.key("a"), async {
+        let gives_up = inside(one.key("a"), async move {
             timeout(Duration::from_millis(3_100), b.synchronized(async {})).await.unwrap_err();
             pending().await
         });
-        let begins_later = inside(two.key("b"), async {
+        let begins_later = inside(two.key("b"), async move {
             sleep(Duration::from_millis(3_200)).await;
             a.synchronized(async {}).await
         });

@@ -42,13 +42,13 @@ const LIMITED_HOLDS: [fn(&Locker) -> Task; 6] = [
     |lock| {
         let middle = lock.key("middle").max_hold(S(100));
         let wait = lock.key("b").synchronized(async {});
-        inside(lock.key("a"), async { middle.synchronized(wait).await? })
+        inside(lock.key("a"), async move { middle.synchronized(wait).await? })
     },
     |lock| {
         let outer = lock.key("outer").max_hold(S(100));
         let wait = lock.key("b").synchronized(async {});
         let a = lock.key("a");
-        inside(outer, async { a.synchronized(wait).await? })
+        inside(outer, async move { a.synchronized(wait).await? })
     },
     |lock| {
         let both = lock.all(["0", "b"]).max_hold(S(100));
@@ -121,7 +121,7 @@ async fn a_longer_limit_comes_first_if_it_has_begun_earlier() {
     let [(one, _), (two, _)] = pair(2, fails);
     let early = inside(one.key("a"), one.key("b").wait(S(100)).synchronized(async {}));
     let wants_a = two.key("a").wait(S(80));
-    let late = inside(two.key("b"), async {
+    let late = inside(two.key("b"), async move {
         sleep(S(40)).await;
         wants_a.synchronized(async {}).await
     });
