@@ -1,9 +1,5 @@
 //! Each block of Rust on these pages is a test.
 
-#[cfg(feature = "cron")]
-#[doc = include_str!("../../README.md")]
-mod readme {}
-
 // This page handles TERM, which Windows does not have.
 #[cfg(unix)]
 #[doc = include_str!("../../docs/leader.md")]

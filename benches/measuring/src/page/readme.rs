@@ -18,17 +18,12 @@ pub(super) fn fill(readme: &mut String, page: &str) -> Result<(), Failure> {
     let mut text = "| measured on one Redis server | tasklock | `rslock` |\n|---|---|---|".to_owned();
     for (label, table, column) in [
         ("p99 wait for a contended lock, ms: 64 tasks in 4 processes hold it for 1 ms", "busy", "p99 wait, ms"),
-        ("acquisitions per task in that test, fewest and most", "busy", "acquisitions per task, fewest:most"),
         (&on_loopback, "free", LATENCY),
         (&with_delay, "free-with-delay", LATENCY),
     ] {
         let [ours, theirs] = [TASKLOCK, "`rslock`"].map(|library| figure(page, table, library, column));
         text.push_str(&format!("\n| {label} | {} | {} |", ours?, theirs?));
     }
-    let permits = figure(page, "network", "32 permits, 32 tasks", "Redis, 30 ms")?;
-    text.push_str(&format!(
-        "\n| share of the ideal throughput: 32 tasks hold 32 permits for 50 ms, with a round trip of 30 ms | {permits} | – |"
-    ));
     readme.replace_range(place(readme, "headlines")?, &text);
     Ok(())
 }
@@ -38,7 +33,7 @@ fn figure(page: &str, table: &str, label: &str, column: &str) -> Result<String, 
     let at = rows.first().and_then(|heads| heads.iter().position(|head| *head == column));
     let cell = at.and_then(|at| rows.iter().find(|row| row[0] == label)?.get(at));
     let missing = || format!("the README needs {column:?} of {label} in the table {table}");
-    Ok(cell.ok_or_else(missing)?.replace(':', " and "))
+    Ok(cell.ok_or_else(missing)?.to_string())
 }
 
 #[cfg(test)]
