@@ -44,9 +44,7 @@ fn the_manual_links_each_file_for_operators_and_shows_the_unit_unchanged() {
 #[test]
 fn all_examples_spell_the_key_of_one_thing_alike() {
     let examples = ["examples/examples/quickstart.rs", "examples/service/examples/axum.rs", "tasklock/src/lib.rs"];
-    // The upgrade steps quote old keys.
-    let files =
-        pages().into_iter().filter(|page| page != "docs/reference/versions.md").chain(examples.map(str::to_owned));
+    let files = pages().into_iter().chain(examples.map(str::to_owned));
     let text: String = files.map(|file| read(&file)).collect();
     for thing in ["account", "invoice", "job", "team", "teamspace", "tenant", "user"] {
         let has_colon = text.contains(&format!("\"{thing}:"));
