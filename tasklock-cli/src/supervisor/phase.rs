@@ -1,4 +1,4 @@
-//! [`react`]: what each event does in each phase. The manual has a copy of this table.
+//! [`react`]: what each event does in each phase. The manual's page "CLI reference" describes the effects for users.
 //!
 //! | event | connecting | waiting | running | draining | ending | recording |
 //! |---|---|---|---|---|---|---|

@@ -70,14 +70,6 @@ fn published_code_cites_the_manual_by_the_titles_of_its_pages() {
     assert!(citations > 10, "only {citations} citations were found");
 }
 
-/// A unit test compares the table in that source file with the code.
-#[test]
-fn the_reference_has_the_table_of_signals() {
-    let source = read("tasklock-cli/src/supervisor/phase.rs");
-    let rows: Vec<_> = source.lines().filter_map(|line| line.strip_prefix("//! |")).collect();
-    assert!(rows.len() > 2 && read("docs/reference/cli.md").contains(&rows.join("\n|")), "{rows:#?}");
-}
-
 #[test]
 fn the_reference_has_the_table_of_ignored_parameters() {
     let (source, page) = (read("tasklock-connect/src/foreign.rs"), read("docs/reference/settings.md"));
