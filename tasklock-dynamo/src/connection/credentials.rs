@@ -36,8 +36,6 @@ use super::repeat::retry_if;
 const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// The lifetime of credentials without an expiry, as in the SDK. Their source may have replaced them.
 const ASSUMED_LIFETIME: Duration = Duration::from_mins(15);
-/// When to refresh credentials that had already expired when they were loaded.
-const REFRESH_EXPIRED_AFTER: Duration = Duration::from_mins(1);
 
 /// Where the credentials of a client come from.
 pub(super) enum Source {
@@ -72,8 +70,9 @@ impl Loaded {
         let now = now();
         let expiry = credentials.expiry().unwrap_or(now + ASSUMED_LIFETIME);
         let lifetime = expiry.duration_since(now).ok();
-        // The rest of the lifetime bridges an outage of the issuer.
-        let refresh_at = now + lifetime.map_or(REFRESH_EXPIRED_AFTER, |lifetime| lifetime / 2);
+        // The rest of the lifetime bridges an outage of the issuer. Expired credentials are never fresh, because AWS may
+        // stop accepting them with an error that does not name their expiry.
+        let refresh_at = now + lifetime.unwrap_or_default() / 2;
         Loaded { credentials, refresh_at, expiry: lifetime.and(Some(expiry)), is_rejected: AtomicBool::new(false) }
     }
 
@@ -265,6 +264,17 @@ mod tests {
         assert_ne!(next.unwrap().unwrap(), first);
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn credentials_that_arrive_expired_are_replaced_without_a_rejection() {
+        let cache = Issuer::default().cache(|| now() - HOUR);
+        let first = cache.provide_credentials().await.unwrap();
+        for _ in 0..2 {
+            sleep(Duration::from_secs(5)).await;
+            cache.provide_credentials().await.unwrap();
+        }
+        assert_ne!(cache.provide_credentials().await.unwrap(), first);
+    }
+
     /// Each key lasts an hour by the clock of AWS, which then rejects it.
     #[tokio::test(start_paused = true)]
     async fn keys_rotate_although_the_clock_is_wrong() {
@@ -286,7 +296,12 @@ mod tests {
                 }
                 sleep(Duration::from_secs(10)).await;
             }
-            let max_runs = if minutes_ahead == 59 { 360 } else { 180 };
+            // Keys that seem to have expired are refreshed for each of these requests.
+            let max_runs = match minutes_ahead {
+                120 => 3 * 360,
+                59 => 360,
+                _ => 180,
+            };
             assert!(issuer.runs() <= max_runs, "{} runs, {minutes_ahead} minutes ahead", issuer.runs());
         }
     }
