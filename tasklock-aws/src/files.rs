@@ -17,6 +17,8 @@ use crate::{
     token::TokenSource,
 };
 
+const BEFORE_A_MOVE: &str = "if that changes the account or region, stop all instances first";
+
 /// Both files, and the profile that a client uses. `Debug` shows no content.
 pub struct Files {
     config: File,
@@ -75,7 +77,7 @@ impl Files {
         if let Some((name, source)) = of_sdk.replaced_source(self.profile()) {
             return Err(format!(
                 "the AWS profile {name:?} has both `{source}` and keys in {}: remove the keys, or remove `{source}` to \
-                 sign with the keys",
+                 sign with the keys; {BEFORE_A_MOVE}",
                 named(&self.credentials.path)
             ));
         }
@@ -160,7 +162,7 @@ impl Files {
     fn two_defaults(&self, difference: &str) -> String {
         format!(
             "`[profile default]` and `[default]` in {} lead to different {difference}: remove one of them; the AWS \
-             CLI uses `[default]`, and the AWS SDK uses `[profile default]`",
+             CLI uses `[default]`, and the AWS SDK uses `[profile default]`; {BEFORE_A_MOVE}",
             named(&self.config.path)
         )
     }
