@@ -75,11 +75,12 @@ pub(crate) fn borrowed<'a>(sig: &'a Signature, body: &Block) -> Vec<(Ident, &'a 
     sig.inputs.iter().filter_map(used_name).collect()
 }
 
-/// Whether the expression uses a variable with this name. A field, a module or a label in a macro does not count.
+/// Whether the expression uses a variable with this name. A field, a module or a label in a macro does not count,
+/// and neither does a name that the expression declares itself, as in `|error| Err(error)`.
 pub(crate) fn is_named_in(name: &Ident, expr: &Expr) -> bool {
     let mut uses = Uses { counts_fields: true, ..Uses::of(name) };
     uses.visit_expr(expr);
-    uses.used.is_some()
+    uses.found().is_some()
 }
 
 /// Whether the body uses the parameter or one of its fields, and does not shadow it.

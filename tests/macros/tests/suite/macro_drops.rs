@@ -284,7 +284,13 @@ async fn only_a_parameter_that_on_error_names_stays_outside() {
     async fn similar_names(report: Report, report_id: u8) -> Done {
         Ok(report.rows)
     }
+    #[synchronized(key = "job", detach, on_error = |error| Err(error))]
+    async fn shadowed(error: Report) -> Done {
+        Ok(error.rows)
+    }
     let drops = Drops::default();
+    locked(shadowed(drops.report('a'))).await.unwrap();
+    assert_eq!(drops.take(), "A");
     locked(for_the_error(drops.report('a'), drops.noted('b'))).await.unwrap();
     assert_eq!(drops.take(), "Ba");
     locked(similar_names(drops.report('a'), 7)).await.unwrap();
