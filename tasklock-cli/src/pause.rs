@@ -1,11 +1,11 @@
 //! Pauses jobs: `pause` and `unpause`.
 
 use futures_util::{StreamExt as _, stream};
-use serde_json::json;
+use serde_json::{Value, json};
 use tasklock::{
     __private::jobs::{EndedPause, MAX_COUNTED_TICKS, SkippedTicks, end_pause},
     Locker,
-    locks::PauseOutcome,
+    locks::{JobStatus, PauseOutcome},
 };
 
 use crate::{
@@ -33,6 +33,8 @@ pub(crate) async fn pause(lock: &Locker, wanted: &Pause) -> Result<u8, Failure> 
             Pause { new: true, .. } => job.pause_new(note).await?,
             _ => job.pause(note).await?,
         };
+        // The key may be that of a plain lock or a leader, which `--stop` would only break.
+        let may_be_no_job = wanted.new || !job.status().await?.as_ref().is_some_and(has_run_or_schedule);
         let line = match running.as_ref().map(|holder| holder.owner.name()) {
             _ if wanted.output.json => json!({
                 "key": key,
@@ -40,9 +42,10 @@ pub(crate) async fn pause(lock: &Locker, wanted: &Pause) -> Result<u8, Failure> 
                 "told_to_stop": is_told_to_stop,
             })
             .to_string(),
-            // The holder may be a plain lock or a leader, which `--stop` would only break.
-            Some(owner) if wanted.new => format!("{key} is paused, but {owner} holds its lock; {ONLY_JOBS}"),
-            None if wanted.new => format!("{key} is paused; {ONLY_JOBS}"),
+            Some(owner) if may_be_no_job && !wanted.stop => {
+                format!("{key} is paused, but {owner} holds its lock; {ONLY_JOBS}")
+            }
+            _ if may_be_no_job => format!("{key} is paused; {ONLY_JOBS}"),
             Some(owner) if is_told_to_stop => format!("{key} is paused, and its run on {owner} is told to stop"),
             Some(owner) if !wanted.stop => format!("{key} is paused, but still runs on {owner}: --stop ends that run"),
             _ => format!("{key} is paused"),
@@ -52,21 +55,29 @@ pub(crate) async fn pause(lock: &Locker, wanted: &Pause) -> Result<u8, Failure> 
     .await
 }
 
+fn has_run_or_schedule(status: &JobStatus) -> bool {
+    !status.runs.is_empty() || status.last_run.is_some() || status.schedule.is_some()
+}
+
 /// `tasklock unpause`. The exit status is 1 if a job was not paused.
 pub(crate) async fn unpause(lock: &Locker, keys: &[String], json: bool) -> Result<u8, Failure> {
     for_each(keys, async |key| {
         let ended = end_pause(&lock.job(key)).await?;
         let line = match ended {
             _ if json => {
-                let skipped = ended.and_then(|ended| ended.skipped);
-                let skipped =
-                    skipped.map(|it| json!({ "count": it.count, "first": utc(it.first), "last": utc(it.last) }));
+                let skipped = match ended.map(|ended| ended.skipped) {
+                    None | Some(SkippedTicks::Unknown) => Value::Null,
+                    Some(SkippedTicks::None) => json!({ "count": 0, "first": null, "last": null }),
+                    Some(SkippedTicks::Range { count, first, last }) => {
+                        json!({ "count": count, "first": utc(first), "last": utc(last) })
+                    }
+                };
                 let since = ended.map(|ended| utc(ended.since));
                 json!({ "key": key, "unpaused": ended.is_some(), "since": since, "skipped": skipped }).to_string()
             }
             Some(EndedPause { since, skipped }) => {
-                let skipped = skipped.map(describe).unwrap_or_default();
-                format!("{key} runs again from its next tick; it was paused since {}{skipped}", utc(since))
+                let skipped = describe(skipped);
+                format!("{key} runs again from its next tick; it was paused since {}, and {skipped}", utc(since))
             }
             None => format!("{key} is not paused"),
         };
@@ -75,12 +86,17 @@ pub(crate) async fn unpause(lock: &Locker, keys: &[String], json: bool) -> Resul
     .await
 }
 
-fn describe(SkippedTicks { count, first, last }: SkippedTicks) -> String {
-    let [first, last] = [first, last].map(utc);
-    match count {
-        1 => format!(", and has skipped 1 tick: {first}"),
-        MAX_COUNTED_TICKS => format!(", and has skipped at least {count} ticks, from {first} to {last}"),
-        _ => format!(", and has skipped {count} ticks, from {first} to {last}"),
+fn describe(skipped: SkippedTicks) -> String {
+    match skipped {
+        SkippedTicks::Unknown => {
+            "its skipped ticks are unknown, because the store has no usable cron expression".to_owned()
+        }
+        SkippedTicks::None => "has skipped no tick".to_owned(),
+        SkippedTicks::Range { count: 1, first, .. } => format!("has skipped 1 tick after its last run: {}", utc(first)),
+        SkippedTicks::Range { count, first, last } => {
+            let bound = if count == MAX_COUNTED_TICKS { "at least " } else { "" };
+            format!("has skipped {bound}{count} ticks after its last run, from {} to {}", utc(first), utc(last))
+        }
     }
 }
 

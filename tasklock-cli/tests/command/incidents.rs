@@ -89,10 +89,25 @@ async fn a_pause_does_not_claim_to_stop_a_plain_lock() {
     let shell = Shell::of_files();
     let _plain = shell.start("run sync --name web-1", "echo > begun; sleep 600");
     shell.written("begun").await;
-    for (words, status) in [("pause sync", 64), ("pause --help", 0), ("pause sync --new", 0)] {
-        assert_says(said(&shell, words).await, status, "nly `once` and `schedule` can be paused");
+    for (words, status) in [("pause sync", 64), ("pause sync --new", 0), ("pause sync", 0)] {
+        let answer = said(&shell, words).await;
+        assert!(!answer.1.contains("--stop"), "that would break the plain lock: {answer:?}");
+        assert_says(answer, status, "only `once` and `schedule` can be paused");
     }
-    assert!(!said(&shell, "pause sync --new").await.1.contains("--stop"), "that would break the plain lock");
+    assert_says(said(&shell, "pause --help").await, 0, "Only `once` and `schedule` can be paused");
+    assert_says(said(&shell, "unpause sync").await, 0, "its skipped ticks are unknown");
+}
+
+/// The pause drops the ticks that have waited for a slow run, however long before it they were due.
+#[tokio::test]
+async fn unpause_names_all_ticks_after_the_last_run() {
+    let shell = Shell::of_files();
+    once(&shell, "--tick 2012-02-29T03:00:00Z", "true").await;
+    shell.show("pause report").await;
+    assert_eq!(json(&shell, "unpause report --json").await["skipped"]["first"], "2016-02-29T03:00:00Z");
+    once(&shell, "", "true").await;
+    shell.show("pause report").await;
+    assert_says(said(&shell, "unpause report").await, 0, "has skipped no tick");
 }
 
 #[tokio::test]

@@ -20,19 +20,26 @@ pub const MAX_COUNTED_TICKS: usize = 10_000;
 pub struct EndedPause {
     /// The start of the pause.
     pub since: SystemTime,
-    /// `None` if the pause has skipped no tick, or if the store has no expression.
-    pub skipped: Option<SkippedTicks>,
+    /// The ticks that have not run.
+    pub skipped: SkippedTicks,
 }
 
-/// The ticks after the last run that were due in a pause.
+/// The ticks after a job's last run. They include late ticks from before the pause, because a pause drops those, too.
 #[derive(Clone, Copy, Debug)]
-pub struct SkippedTicks {
-    /// Their number, up to [`MAX_COUNTED_TICKS`].
-    pub count: usize,
-    /// The first of them.
-    pub first: SystemTime,
-    /// The last of them.
-    pub last: SystemTime,
+pub enum SkippedTicks {
+    /// The store has no expression, or this machine does not know its zone.
+    Unknown,
+    /// No tick was due.
+    None,
+    /// These ticks were due.
+    Range {
+        /// Their number, up to [`MAX_COUNTED_TICKS`].
+        count: usize,
+        /// The first of them.
+        first: SystemTime,
+        /// The last of them.
+        last: SystemTime,
+    },
 }
 
 /// [`Job::unpause`] for the CLI. Returns `None` if the job was not paused.
@@ -48,12 +55,12 @@ pub async fn end_pause(job: &Job) -> Result<Option<EndedPause>, LockError> {
     Ok(pauses.present().map(|pause| EndedPause { since: pause.since, skipped: skipped_ticks(&stored) }))
 }
 
-fn skipped_ticks(stored: &Timetable<'_>) -> Option<SkippedTicks> {
-    let (times, _) = stored.status.times.as_ref()?;
-    let cron = Cron::of(times)?;
-    let before_pause = stored.pauses.start_of_range()?.saturating_sub(times.delay).saturating_sub(1);
-    let first = cron.next_after(time_of(before_pause.max(stored.latest_begun().unwrap_or(0))))?;
-    let last = cron.latest(time_of(stored.now.saturating_sub(times.delay))).filter(|last| *last >= first)?;
+fn skipped_ticks(stored: &Timetable<'_>) -> SkippedTicks {
+    let Some((times, since)) = &stored.status.times else { return SkippedTicks::Unknown };
+    let Some(cron) = Cron::of(times) else { return SkippedTicks::Unknown };
+    let first = cron.next_after(time_of(stored.latest_begun().unwrap_or(since.saturating_sub(times.delay))));
+    let last = cron.latest(time_of(stored.now.saturating_sub(times.delay)));
+    let Some((first, last)) = first.zip(last).filter(|(first, last)| first <= last) else { return SkippedTicks::None };
     let ticks = successors(Some(first), |tick| cron.next_after(*tick)).take_while(|tick| *tick <= last);
-    Some(SkippedTicks { count: ticks.take(MAX_COUNTED_TICKS).count(), first, last })
+    SkippedTicks::Range { count: ticks.take(MAX_COUNTED_TICKS).count(), first, last }
 }

@@ -47,12 +47,6 @@ impl PauseRecord {
         self.present.as_ref().map(|(pause, _)| pause)
     }
 
-    /// Returns the start of the range that the present pause covers.
-    #[cfg(feature = "cron")]
-    pub(super) fn start_of_range(&self) -> Option<u64> {
-        self.present.as_ref().map(|(_, from)| *from)
-    }
-
     /// Returns whether a run that was due at `due` must not begin.
     pub(super) fn forbids(&self, due: u64, now: u64) -> bool {
         // A run that is on time finds the pause ended, so it is after the pause, even if the operator's clock was ahead.
