@@ -284,7 +284,7 @@ async fn only_a_parameter_that_on_error_names_stays_outside() {
     async fn similar_names(report: Report, report_id: u8) -> Done {
         Ok(report.rows)
     }
-    #[synchronized(key = "job", detach, on_error = |error| Err(error))]
+    #[synchronized(key = "job", detach, on_error = |error| Ok(error.is_contended().into()))]
     async fn shadowed(error: Report) -> Done {
         Ok(error.rows)
     }
