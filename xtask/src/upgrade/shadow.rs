@@ -122,7 +122,6 @@ impl Shadow {
             }
             let renamed = format!("\nname = \"{}-", self.name("release"));
             edit(&manifest, "\nname = \"", &renamed)?;
-            fs::write(&manifest, without_harness(&fs::read_to_string(&manifest)?))?;
             // A build script copies pages of the release's manual for its tests. No example needs it.
             let script = manifest.with_file_name("build.rs");
             if script.exists() {
@@ -186,11 +185,6 @@ fn check_origin(sources: &str, release: &str) -> Result<(), Failure> {
         return Ok(());
     }
     Err(format!("the peer must have only the crates of {release}, but it has {crates:#?}").into())
-}
-
-/// Removes the dependencies on the test harness of a release, and the features that name them. No example uses them.
-fn without_harness(manifest: &str) -> String {
-    manifest.split_inclusive('\n').filter(|line| !line.contains("tasklock-tests")).collect()
 }
 
 /// Sets the version of the workspace, and the version that its crates require of each other.
