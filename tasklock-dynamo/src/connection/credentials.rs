@@ -77,7 +77,12 @@ impl Loaded {
     }
 
     fn time_left(&self) -> Duration {
-        if self.is_rejected.load(Ordering::Relaxed) { Duration::ZERO } else { time_to_sign(self.expiry, now()) }
+        match self.expiry {
+            _ if self.is_rejected.load(Ordering::Relaxed) => Duration::ZERO,
+            // They can end at any moment, so a failed refresh must soon be repeated.
+            None => Duration::from_secs(1),
+            expiry => time_to_sign(expiry, now()),
+        }
     }
 
     fn is_usable(&self) -> bool {
@@ -266,13 +271,19 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn credentials_that_arrive_expired_are_replaced_without_a_rejection() {
-        let cache = Issuer::default().cache(|| now() - HOUR);
-        let first = cache.provide_credentials().await.unwrap();
-        for _ in 0..2 {
-            sleep(Duration::from_secs(5)).await;
-            cache.provide_credentials().await.unwrap();
+        for failed_refreshes in [0, 1] {
+            let issuer = Issuer::default();
+            let cache = issuer.cache(|| now() - HOUR);
+            let first = cache.provide_credentials().await.unwrap();
+            for round in 0..failed_refreshes + 2 {
+                sleep(Duration::from_secs(6)).await;
+                issuer.fail(round < failed_refreshes);
+                cache.provide_credentials().await.unwrap();
+                // The refresh runs in the background.
+                sleep(Duration::from_secs(1)).await;
+            }
+            assert_ne!(cache.provide_credentials().await.unwrap(), first, "after {failed_refreshes} failed refreshes");
         }
-        assert_ne!(cache.provide_credentials().await.unwrap(), first);
     }
 
     /// Each key lasts an hour by the clock of AWS, which then rejects it.
