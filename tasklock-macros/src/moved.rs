@@ -76,11 +76,11 @@ pub(crate) fn borrowed<'a>(sig: &'a Signature, body: &Block) -> Vec<(Ident, &'a 
 }
 
 /// Whether the expression uses a variable with this name. A field, a module or a label in a macro does not count,
-/// and neither does a name that the expression declares itself, as in `|error| Err(error)`.
+/// and neither does a closure's own parameter, as in `|error| Err(error)`.
 pub(crate) fn is_named_in(name: &Ident, expr: &Expr) -> bool {
     let mut uses = Uses { counts_fields: true, ..Uses::of(name) };
     uses.visit_expr(expr);
-    uses.found().is_some()
+    uses.used.is_some() && !matches!(expr, Expr::Closure(closure) if mentions(&closure.inputs, name))
 }
 
 /// Whether the body uses the parameter or one of its fields, and does not shadow it.

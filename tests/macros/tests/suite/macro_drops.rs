@@ -288,7 +288,13 @@ async fn only_a_parameter_that_on_error_names_stays_outside() {
     async fn shadowed(error: Report) -> Done {
         Ok(error.rows)
     }
+    #[synchronized(key = "job", on_error = |error| if let Some(report) = report { Ok(report.rows) } else { Err(error) })]
+    async fn used_and_shadowed(report: Option<Report>) -> Done {
+        Ok(0)
+    }
     let drops = Drops::default();
+    locked(used_and_shadowed(Some(drops.report('a')))).await.unwrap();
+    assert_eq!(drops.take(), "a");
     locked(shadowed(drops.report('a'))).await.unwrap();
     assert_eq!(drops.take(), "A");
     locked(for_the_error(drops.report('a'), drops.noted('b'))).await.unwrap();
