@@ -34,7 +34,8 @@ pub(crate) async fn pause(lock: &Locker, wanted: &Pause) -> Result<u8, Failure> 
             _ => job.pause(note).await?,
         };
         // The key may be that of a plain lock or a leader, which `--stop` would only break.
-        let may_be_no_job = wanted.new || !job.status().await?.as_ref().is_some_and(has_run_or_schedule);
+        let may_be_no_job =
+            wanted.new || !matches!(job.status().await, Ok(Some(status)) if has_run_or_schedule(&status));
         let line = match running.as_ref().map(|holder| holder.owner.name()) {
             _ if wanted.output.json => json!({
                 "key": key,
@@ -42,11 +43,11 @@ pub(crate) async fn pause(lock: &Locker, wanted: &Pause) -> Result<u8, Failure> 
                 "told_to_stop": is_told_to_stop,
             })
             .to_string(),
+            Some(owner) if is_told_to_stop => format!("{key} is paused, and its run on {owner} is told to stop"),
             Some(owner) if may_be_no_job && !wanted.stop => {
                 format!("{key} is paused, but {owner} holds its lock; {ONLY_JOBS}")
             }
             _ if may_be_no_job => format!("{key} is paused; {ONLY_JOBS}"),
-            Some(owner) if is_told_to_stop => format!("{key} is paused, and its run on {owner} is told to stop"),
             Some(owner) if !wanted.stop => format!("{key} is paused, but still runs on {owner}: --stop ends that run"),
             _ => format!("{key} is paused"),
         };

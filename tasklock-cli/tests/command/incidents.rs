@@ -19,6 +19,15 @@ async fn once(shell: &Shell, flags: &str, script: &str) -> Output {
     shell.run(format!("once report {YEARLY} {flags}").trim_end(), script).await
 }
 
+/// Stores the job's expression, as a service does that starts at this time.
+async fn schedule_at(shell: &Shell, start: &str, cron: &str) {
+    let start = SystemTime::try_from(start.parse::<Timestamp>().unwrap()).unwrap();
+    let lock = tasklock::connect(&shell.url).await.unwrap();
+    let has_schedule = async || lock.job("report").status().await.unwrap().is_some_and(|job| job.schedule.is_some());
+    let schedule = lock.schedule("report", cron, "UTC").unwrap().with_clock(move || start);
+    schedule.until(eventually("the store has the schedule", has_schedule)).run(async |_| {}).await.unwrap();
+}
+
 /// Returns the exit status, and all output.
 async fn said(shell: &Shell, words: &str) -> (i32, String) {
     let output = shell.show(words).await;
@@ -44,7 +53,9 @@ async fn a_harmful_job_is_stopped_repaired_and_repeated() {
     // The last night was half a day ago, so that no tick falls into this test.
     let last_night = (Timestamp::now().as_second() / 3600 - 12) * 3600;
     let nights = [3, 2, 1, 0].map(|ago| Timestamp::from_second(last_night - ago * 86_400).unwrap().to_string());
-    let line = format!("once report --cron 0\t{}\t*\t*\t* --zone UTC", last_night / 3600 % 24);
+    let cron = format!("0\t{}\t*\t*\t*", last_night / 3600 % 24);
+    schedule_at(&shell, &Timestamp::from_second(last_night - 3 * 86_400 - 3600).unwrap().to_string(), &cron).await;
+    let line = format!("once report --cron {cron} --zone UTC");
     let with_tick = |tick: &str| format!("{line} --tick {tick}");
 
     assert_eq!(status(&shell.run(&with_tick(&nights[0]), "exit 3").await), 3);
@@ -95,6 +106,7 @@ async fn a_pause_does_not_claim_to_stop_a_plain_lock() {
         assert_says(answer, status, "only `once` and `schedule` can be paused");
     }
     assert_says(said(&shell, "pause --help").await, 0, "Only `once` and `schedule` can be paused");
+    assert_says(said(&shell, "pause sync --stop").await, 0, "on web-1 is told to stop");
     assert_says(said(&shell, "unpause sync").await, 0, "its skipped ticks are unknown");
 }
 
@@ -102,10 +114,19 @@ async fn a_pause_does_not_claim_to_stop_a_plain_lock() {
 #[tokio::test]
 async fn unpause_names_all_ticks_after_the_last_run() {
     let shell = Shell::of_files();
+    schedule_at(&shell, "2012-01-01T00:00:00Z", "0\t3\t29\t2\t*").await;
     once(&shell, "--tick 2012-02-29T03:00:00Z", "true").await;
     shell.show("pause report").await;
     assert_eq!(json(&shell, "unpause report --json").await["skipped"]["first"], "2016-02-29T03:00:00Z");
     once(&shell, "", "true").await;
+    shell.show("pause report").await;
+    assert_says(said(&shell, "unpause report").await, 0, "has skipped no tick");
+}
+
+#[tokio::test]
+async fn unpause_names_no_tick_from_before_the_expression() {
+    let shell = Shell::of_files();
+    once(&shell, "--tick 2012-02-29T03:00:00Z", "true").await;
     shell.show("pause report").await;
     assert_says(said(&shell, "unpause report").await, 0, "has skipped no tick");
 }

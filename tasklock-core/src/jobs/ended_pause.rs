@@ -52,13 +52,15 @@ pub async fn end_pause(job: &Job) -> Result<Option<EndedPause>, LockError> {
     let (status, ticks, pauses) = try_join3(job.stored_status(), job.ticks(), job.pauses()).await?;
     job.end_present(&pauses).await?;
     let stored = Timetable { status: &status, ticks: &ticks, pauses: &pauses, now: stored_now() };
-    Ok(pauses.present().map(|pause| EndedPause { since: pause.since, skipped: skipped_ticks(&stored) }))
+    Ok(pauses.present().map(|pause| EndedPause { since: pause.since, skipped: skipped_ticks(&stored, pause.since) }))
 }
 
-fn skipped_ticks(stored: &Timetable<'_>) -> SkippedTicks {
+fn skipped_ticks(stored: &Timetable<'_>, paused: SystemTime) -> SkippedTicks {
     let Some((times, since)) = &stored.status.times else { return SkippedTicks::Unknown };
     let Some(cron) = Cron::of(times) else { return SkippedTicks::Unknown };
-    let first = cron.next_after(time_of(stored.latest_begun().unwrap_or(since.saturating_sub(times.delay))));
+    // The expression has no ticks before it was stored, unless it has replaced another one during the pause.
+    let in_force = time_of(since.saturating_sub(times.delay)).min(paused);
+    let first = cron.next_after(in_force.max(time_of(stored.latest_begun().unwrap_or(0))));
     let last = cron.latest(time_of(stored.now.saturating_sub(times.delay)));
     let Some((first, last)) = first.zip(last).filter(|(first, last)| first <= last) else { return SkippedTicks::None };
     let ticks = successors(Some(first), |tick| cron.next_after(*tick)).take_while(|tick| *tick <= last);
