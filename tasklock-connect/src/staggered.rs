@@ -13,7 +13,7 @@ pub const LOGIN_HEAD_START: Duration = Duration::from_secs(2);
 /// Returns the first success of these attempts, or all their errors.
 ///
 /// The next attempt begins when one fails, or after `head_start`. A slow attempt continues meanwhile, so each one needs
-/// its own time limit.
+/// its own time limit. A denial at a later address is therefore reported only when the earlier attempts have ended.
 pub async fn first_success<T, E>(
     head_start: Duration,
     mut attempts: impl Iterator<Item: Future<Output = Result<T, E>> + Send> + Send,
