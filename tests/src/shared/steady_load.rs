@@ -95,7 +95,7 @@ pub async fn a_busy_key_harms_no_other_lock(server: &impl Remote) {
 pub async fn distant_renewals_leave_room_for_other_calls(server: &impl Remote) {
     let network = Network { round_trip: Duration::from_millis(100), time: Time::Real };
     let (_relay, scene) = distant(server, network).await;
-    let row = Row { kind: Kind::HeldKeys, callers: Callers::Loop, network };
+    let row = Row { kind: Kind::HeldKeys, callers: Callers::Loop, network, is_emulated: false };
     run_rows("any", [row].into_iter(), &async || scene.builder_at(&scene.url).await).await;
 }
 
@@ -109,10 +109,12 @@ async fn distant(server: &impl Remote, network: Network) -> (Proxy, Scene<'_>) {
 pub async fn run(network: Network, callers: &[Callers], connect: impl AsyncFn() -> LockerBuilder) {
     let lock = connect().await.build().expect("a locker");
     let store = lock.capabilities().backend;
+    let is_emulated = store == "dynamodb";
     let has_pools = !matches!(lock.pool("any").len().await, Err(LockError::Unsupported { .. }));
     let kinds = KINDS.into_iter().filter(|kind| *kind != Kind::Pool || has_pools);
-    let rows = kinds.flat_map(|kind| callers.iter().map(move |&callers| Row { kind, callers, network }));
-    let special = [Kind::HeldKeys, Kind::LoneLooper].map(|kind| Row { kind, callers: Callers::Loop, network });
+    let rows = kinds.flat_map(|kind| callers.iter().map(move |&callers| Row { kind, callers, network, is_emulated }));
+    let special =
+        [Kind::HeldKeys, Kind::LoneLooper].map(|kind| Row { kind, callers: Callers::Loop, network, is_emulated });
     let special = special.into_iter().filter(|row| callers.contains(&row.callers));
     run_rows(store, special.chain(rows), &connect).await;
 }
@@ -124,7 +126,7 @@ async fn run_rows(store: &str, rows: impl Iterator<Item = Row>, connect: &impl A
         failures.retain(|promise, _| !limits::may_fail(store, row, *promise));
         failures.iter().map(|(promise, why)| format!("{:?}, {:?}, {promise:?}: {why}", row.kind, row.callers)).collect()
     });
-    // The readers of one row keep a whole processor busy in the SDK and the emulator.
+    // One row can keep most of a processor busy in the SDK and the emulator.
     let at_once = if store == "dynamodb" { 1 } else { AT_ONCE };
     let failures: Vec<Vec<_>> = runs.buffered(at_once).collect().await;
     let failures = failures.concat();

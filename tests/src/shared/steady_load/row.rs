@@ -38,6 +38,8 @@ pub(super) struct Row {
     pub(super) kind: Kind,
     pub(super) callers: Callers,
     pub(super) network: Network,
+    /// Whether the store is the emulator of DynamoDB, which has one thread.
+    pub(super) is_emulated: bool,
 }
 
 /// A row while it runs.
@@ -124,6 +126,8 @@ impl Row {
             _ if self.is_exclusive() => 1,
             // More than `max_in_flight` on a store of records.
             (Kind::Permits, Callers::Loop) => 80,
+            // Twice as many saturate the emulator on a 2 GHz Xeon, and this table needs a healthy store.
+            (Kind::Readers, _) if self.is_emulated => 8,
             _ => 16,
         }
     }
