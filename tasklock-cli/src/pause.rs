@@ -90,13 +90,14 @@ pub(crate) async fn unpause(lock: &Locker, keys: &[String], json: bool) -> Resul
 fn describe(skipped: SkippedTicks) -> String {
     match skipped {
         SkippedTicks::Unknown => {
-            "its skipped ticks are unknown, because the store has no usable cron expression".to_owned()
+            "its skipped ticks are unknown, because the store has no usable cron expression from before the pause"
+                .to_owned()
         }
         SkippedTicks::None => "has skipped no tick".to_owned(),
-        SkippedTicks::Range { count: 1, first, .. } => format!("has skipped 1 tick after its last run: {}", utc(first)),
+        SkippedTicks::Range { count: 1, first, .. } => format!("has skipped 1 tick: {}", utc(first)),
         SkippedTicks::Range { count, first, last } => {
             let bound = if count == MAX_COUNTED_TICKS { "at least " } else { "" };
-            format!("has skipped {bound}{count} ticks after its last run, from {} to {}", utc(first), utc(last))
+            format!("has skipped {bound}{count} ticks, from {} to {}", utc(first), utc(last))
         }
     }
 }

@@ -132,6 +132,14 @@ async fn unpause_names_no_tick_from_before_the_expression() {
 }
 
 #[tokio::test]
+async fn unpause_does_not_guess_the_ticks_of_an_expression_that_came_in_the_pause() {
+    let shell = Shell::of_files();
+    shell.show("pause report --new").await;
+    schedule_at(&shell, &Timestamp::now().to_string(), "0 3 29 2 *").await;
+    assert_says(said(&shell, "unpause report").await, 0, "its skipped ticks are unknown");
+}
+
+#[tokio::test]
 async fn a_tick_that_the_store_no_longer_remembers_is_not_reported_as_repeated() {
     let shell = Shell::of_files();
     let lock = tasklock::connect(&shell.url).await.unwrap();

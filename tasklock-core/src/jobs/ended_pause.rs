@@ -27,7 +27,7 @@ pub struct EndedPause {
 /// The ticks after a job's last run. They include late ticks from before the pause, because a pause drops those, too.
 #[derive(Clone, Copy, Debug)]
 pub enum SkippedTicks {
-    /// The store has no expression, or this machine does not know its zone.
+    /// The store has no expression from before the pause, or this machine does not know its zone.
     Unknown,
     /// No tick was due.
     None,
@@ -56,11 +56,11 @@ pub async fn end_pause(job: &Job) -> Result<Option<EndedPause>, LockError> {
 }
 
 fn skipped_ticks(stored: &Timetable<'_>, paused: SystemTime) -> SkippedTicks {
-    let Some((times, since)) = &stored.status.times else { return SkippedTicks::Unknown };
+    // A later expression may have replaced one with other ticks.
+    let schedule = stored.status.times.as_ref().filter(|(_, since)| time_of(*since) <= paused);
+    let Some((times, since)) = schedule else { return SkippedTicks::Unknown };
     let Some(cron) = Cron::of(times) else { return SkippedTicks::Unknown };
-    // The expression has no ticks before it was stored, unless it has replaced another one during the pause.
-    let in_force = time_of(since.saturating_sub(times.delay)).min(paused);
-    let first = cron.next_after(in_force.max(time_of(stored.latest_begun().unwrap_or(0))));
+    let first = cron.next_after(time_of(since.saturating_sub(times.delay).max(stored.latest_begun().unwrap_or(0))));
     let last = cron.latest(time_of(stored.now.saturating_sub(times.delay)));
     let Some((first, last)) = first.zip(last).filter(|(first, last)| first <= last) else { return SkippedTicks::None };
     let ticks = successors(Some(first), |tick| cron.next_after(*tick)).take_while(|tick| *tick <= last);
