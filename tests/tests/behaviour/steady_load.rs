@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use tasklock::{
+    __private::seed_this_thread,
     Locker, MemoryLock,
     backend::StepResult,
     testing::{Fault, Faulty, Op},
@@ -51,6 +52,9 @@ impl RecordStore for Distant {
 }
 
 async fn run_on_records(conflicts: Conflicts, network: Network, callers: &[Callers]) {
+    seed_this_thread(1);
+    // For the backoff after a conflict.
+    fastrand::seed(1);
     let table = Table::new(conflicts);
     let connect = async || Locker::builder(RecordLock::new(Distant(table.clone(), network), RecordOptions::new()));
     steady_load::run(network, callers, connect).await;
