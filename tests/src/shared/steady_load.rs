@@ -96,7 +96,7 @@ pub async fn distant_renewals_leave_room_for_other_calls(server: &impl Remote) {
     let network = Network { round_trip: Duration::from_millis(100), time: Time::Real };
     let (_relay, scene) = distant(server, network).await;
     let row = Row { kind: Kind::HeldKeys, callers: Callers::Loop, network, is_emulated: false };
-    run_rows("any", [row].into_iter(), &async || scene.builder_at(&scene.url).await).await;
+    run_rows("any", [row].into_iter(), 1, &async || scene.builder_at(&scene.url).await).await;
 }
 
 async fn distant(server: &impl Remote, network: Network) -> (Proxy, Scene<'_>) {
@@ -116,18 +116,23 @@ pub async fn run(network: Network, callers: &[Callers], connect: impl AsyncFn() 
     let special =
         [Kind::HeldKeys, Kind::LoneLooper].map(|kind| Row { kind, callers: Callers::Loop, network, is_emulated });
     let special = special.into_iter().filter(|row| callers.contains(&row.callers));
-    run_rows(store, special.chain(rows), &connect).await;
+    // One row can keep most of a processor busy in the SDK and the emulator.
+    let at_once = if is_emulated { 1 } else { AT_ONCE };
+    run_rows(store, special.chain(rows), at_once, &connect).await;
 }
 
-async fn run_rows(store: &str, rows: impl Iterator<Item = Row>, connect: &impl AsyncFn() -> LockerBuilder) {
+async fn run_rows(
+    store: &str,
+    rows: impl Iterator<Item = Row>,
+    at_once: usize,
+    connect: &impl AsyncFn() -> LockerBuilder,
+) {
     let runs = stream::iter(rows).map(async |row| {
         let mut failures = row.run(connect).await;
         println!("{:?}, {:?}: {failures:?}", row.kind, row.callers);
         failures.retain(|promise, _| !limits::may_fail(store, row, *promise));
         failures.iter().map(|(promise, why)| format!("{:?}, {:?}, {promise:?}: {why}", row.kind, row.callers)).collect()
     });
-    // One row can keep most of a processor busy in the SDK and the emulator.
-    let at_once = if store == "dynamodb" { 1 } else { AT_ONCE };
     let failures: Vec<Vec<_>> = runs.buffered(at_once).collect().await;
     let failures = failures.concat();
     assert!(failures.is_empty(), "{} cells fail:\n{}", failures.len(), failures.join("\n"));

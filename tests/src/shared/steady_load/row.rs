@@ -127,7 +127,7 @@ impl Row {
             // More than `max_in_flight` on a store of records.
             (Kind::Permits, Callers::Loop) => 80,
             // Twice as many saturate the emulator on a 2 GHz Xeon, and this table needs a healthy store.
-            (Kind::Readers, _) if self.is_emulated => 8,
+            (Kind::Readers, Callers::WaitBriefly) if self.is_emulated => 8,
             _ => 16,
         }
     }
