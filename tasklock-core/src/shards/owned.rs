@@ -1,7 +1,8 @@
 //! [`Owned`]: the shards of this instance, each with its task.
 //!
 //! A task runs the work once, backs off, and releases the lock. The instance then tries the lock again at once, for a new
-//! token. So the shard is free only for a moment, and other instances do not treat it as abandoned.
+//! token. So the shard is free for one round trip. Another instance takes it then only if it is below its share, as when this
+//! one seems dead, or if each of its inspections in two rounds has met such a moment.
 
 use std::{
     collections::BTreeMap,

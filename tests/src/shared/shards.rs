@@ -62,6 +62,8 @@ pub async fn a_restart_loop_disturbs_no_shard(server: &dyn Server) {
 }
 
 /// The program of each shard ends after 200 ms, ten times.
+///
+/// With this ttl, a store that stalls for 2 s can make one process seem dead to the other, which then takes a shard.
 pub async fn work_that_ends_stays_on_its_process(server: &dyn Server) {
     let fleet = Fleet { scene: Scene::on(server), count: 4, work: "sleep 0.2" };
     let processes = ["a", "b"].map(|name| fleet.start(name));
