@@ -45,6 +45,8 @@ pub struct Loader<T> {
 
 struct State<T> {
     last: Option<Dated<T>>,
+    /// For how long `last` could serve when it arrived.
+    lifetime: Duration,
     /// The error of the latest load, if that has failed.
     failure: Option<Dated<BackendError>>,
     loading: Option<JoinHandle<Dated<StepResult<T>>>>,
@@ -78,7 +80,7 @@ impl<T: Clone + Send + Sync + 'static> Loader<T> {
         is_fresh: fn(&T) -> bool,
         load: impl Fn() -> F + Send + Sync + 'static,
     ) -> Self {
-        let state = Mutex::new(State { last: None, failure: None, loading: None });
+        let state = Mutex::new(State { last: None, lifetime: Duration::ZERO, failure: None, loading: None });
         Loader { time_left, is_fresh, load: Box::new(move || warn_if_slow(source, load().boxed()).boxed()), state }
     }
 
@@ -111,12 +113,11 @@ impl<T: Clone + Send + Sync + 'static> Loader<T> {
     fn supply(&self, state: &State<T>) -> Supply<T> {
         let Some((last, loaded)) = &state.last else { return Supply::Missing };
         let age = loaded.elapsed();
-        let time_left = (self.time_left)(last, age);
         // Short-lived credentials get a shorter pause, so that a retry comes before they expire.
-        let pause = (age.saturating_add(time_left) / 4).clamp(REFRESH_AFTER, RETRY_AFTER);
+        let pause = (state.lifetime / 4).clamp(REFRESH_AFTER, RETRY_AFTER);
         match &state.failure {
             _ if age < REFRESH_AFTER || (self.is_fresh)(last) => Supply::Ready(last.clone()),
-            _ if time_left.is_zero() => Supply::Missing,
+            _ if (self.time_left)(last, age).is_zero() => Supply::Missing,
             Some((_, ended)) if ended.elapsed() < pause => Supply::Ready(last.clone()),
             _ => Supply::Stale(last.clone()),
         }
@@ -137,7 +138,10 @@ impl<T: Clone + Send + Sync + 'static> Loader<T> {
         let (result, ended) = self.start_load(state).await.unwrap_or_else(crashed);
         state.loading = None;
         match result {
-            Ok(credentials) => *state = State { last: Some((credentials, ended)), failure: None, loading: None },
+            Ok(credentials) => {
+                let lifetime = (self.time_left)(&credentials, Duration::ZERO);
+                *state = State { last: Some((credentials, ended)), lifetime, failure: None, loading: None };
+            }
             Err(error) => {
                 if state.failure.is_none() && !matches!(self.supply(state), Supply::Missing) {
                     warn(format_args!("using the previous credentials while they last: {error}"));

@@ -271,7 +271,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn credentials_that_arrive_expired_are_replaced_without_a_rejection() {
-        for failed_refreshes in [0, 1] {
+        for failed_refreshes in [0, 1, 30] {
             let issuer = Issuer::default();
             let cache = issuer.cache(|| now() - HOUR);
             let first = cache.provide_credentials().await.unwrap();
