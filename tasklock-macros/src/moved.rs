@@ -80,7 +80,11 @@ pub(crate) fn borrowed<'a>(sig: &'a Signature, body: &Block) -> Vec<(Ident, &'a 
 pub(crate) fn is_named_in(name: &Ident, expr: &Expr) -> bool {
     let mut uses = Uses { counts_fields: true, ..Uses::of(name) };
     uses.visit_expr(expr);
-    uses.used.is_some() && !matches!(expr, Expr::Closure(closure) if mentions(&closure.inputs, name))
+    let mut inputs = Uses::of(name);
+    if let Expr::Closure(closure) = expr {
+        closure.inputs.iter().for_each(|input| inputs.visit_pat(input));
+    }
+    uses.used.is_some() && !inputs.hidden
 }
 
 /// Whether the body uses the parameter or one of its fields, and does not shadow it.

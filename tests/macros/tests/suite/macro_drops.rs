@@ -292,7 +292,13 @@ async fn only_a_parameter_that_on_error_names_stays_outside() {
     async fn used_and_shadowed(report: Option<Report>) -> Done {
         Ok(0)
     }
+    #[synchronized(key = "job", on_error = |error: tasklock::LockError| { drop(tasklock); Err(error) })]
+    async fn named_like_a_path(tasklock: Report) -> Done {
+        Ok(0)
+    }
     let drops = Drops::default();
+    locked(named_like_a_path(drops.report('a'))).await.unwrap();
+    assert_eq!(drops.take(), "a");
     locked(used_and_shadowed(Some(drops.report('a')))).await.unwrap();
     assert_eq!(drops.take(), "a");
     locked(shadowed(drops.report('a'))).await.unwrap();
