@@ -64,21 +64,21 @@ fn has_run_or_schedule(status: &JobStatus) -> bool {
 pub(crate) async fn unpause(lock: &Locker, keys: &[String], json: bool) -> Result<u8, Failure> {
     for_each(keys, async |key| {
         let ended = end_pause(&lock.job(key)).await?;
-        let line = match ended {
+        let line = match &ended {
             _ if json => {
-                let skipped = match ended.map(|ended| ended.skipped) {
+                let skipped = match ended.as_ref().map(|ended| ended.skipped) {
                     None | Some(SkippedTicks::Unknown) => Value::Null,
                     Some(SkippedTicks::None) => json!({ "count": 0, "first": null, "last": null }),
                     Some(SkippedTicks::Range { count, first, last }) => {
                         json!({ "count": count, "first": utc(first), "last": utc(last) })
                     }
                 };
-                let since = ended.map(|ended| utc(ended.since));
+                let since = ended.as_ref().map(|ended| utc(ended.since));
                 json!({ "key": key, "unpaused": ended.is_some(), "since": since, "skipped": skipped }).to_string()
             }
-            Some(EndedPause { since, skipped }) => {
-                let skipped = describe(skipped);
-                format!("{key} runs again from its next tick; it was paused since {}, and {skipped}", utc(since))
+            Some(EndedPause { since, skipped, expression }) => {
+                let skipped = describe(*skipped, expression);
+                format!("{key} runs again from its next tick; it was paused since {}, and {skipped}", utc(*since))
             }
             None => format!("{key} is not paused"),
         };
@@ -87,17 +87,17 @@ pub(crate) async fn unpause(lock: &Locker, keys: &[String], json: bool) -> Resul
     .await
 }
 
-fn describe(skipped: SkippedTicks) -> String {
+fn describe(skipped: SkippedTicks, expression: &str) -> String {
     match skipped {
         SkippedTicks::Unknown => {
             "its skipped ticks are unknown, because the store has no usable cron expression from before the pause"
                 .to_owned()
         }
-        SkippedTicks::None => "has skipped no tick".to_owned(),
-        SkippedTicks::Range { count: 1, first, .. } => format!("has skipped 1 tick: {}", utc(first)),
+        SkippedTicks::None => format!("has skipped no tick of {expression:?}"),
+        SkippedTicks::Range { count: 1, first, .. } => format!("has skipped 1 tick of {expression:?}: {}", utc(first)),
         SkippedTicks::Range { count, first, last } => {
             let bound = if count == MAX_COUNTED_TICKS { "at least " } else { "" };
-            format!("has skipped {bound}{count} ticks, from {} to {}", utc(first), utc(last))
+            format!("has skipped {bound}{count} ticks of {expression:?}, from {} to {}", utc(first), utc(last))
         }
     }
 }

@@ -139,6 +139,16 @@ async fn unpause_does_not_guess_the_ticks_of_an_expression_that_came_in_the_paus
     assert_says(said(&shell, "unpause report").await, 0, "its skipped ticks are unknown");
 }
 
+/// A paused call stores nothing, so the store does not learn of its expression.
+#[tokio::test]
+async fn unpause_names_the_expression_whose_ticks_it_has_counted() {
+    let shell = Shell::of_files();
+    once(&shell, "--tick 2012-02-29T03:00:00Z", "true").await;
+    shell.show("pause report").await;
+    shell.run("once report --cron @hourly --zone UTC", "true").await;
+    assert_says(said(&shell, "unpause report").await, 0, r#"has skipped no tick of "0 3 29 2 *""#);
+}
+
 #[tokio::test]
 async fn a_tick_that_the_store_no_longer_remembers_is_not_reported_as_repeated() {
     let shell = Shell::of_files();

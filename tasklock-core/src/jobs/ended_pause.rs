@@ -16,12 +16,14 @@ use crate::error::lock_error::LockError;
 pub const MAX_COUNTED_TICKS: usize = 10_000;
 
 /// A pause that has just ended.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct EndedPause {
     /// The start of the pause.
     pub since: SystemTime,
     /// The ticks that have not run.
     pub skipped: SkippedTicks,
+    /// The stored expression, which has these ticks. A paused `once` may use another one, because it stores nothing.
+    pub expression: String,
 }
 
 /// The ticks after a job's last run. They include late ticks from before the pause, because a pause drops those, too.
@@ -52,7 +54,9 @@ pub async fn end_pause(job: &Job) -> Result<Option<EndedPause>, LockError> {
     let (status, ticks, pauses) = try_join3(job.stored_status(), job.ticks(), job.pauses()).await?;
     job.end_present(&pauses).await?;
     let stored = Timetable { status: &status, ticks: &ticks, pauses: &pauses, now: stored_now() };
-    Ok(pauses.present().map(|pause| EndedPause { since: pause.since, skipped: skipped_ticks(&stored, pause.since) }))
+    let expression = status.times.as_ref().map(|(times, _)| times.expression.clone()).unwrap_or_default();
+    let since = pauses.present().map(|pause| pause.since);
+    Ok(since.map(|since| EndedPause { since, skipped: skipped_ticks(&stored, since), expression }))
 }
 
 fn skipped_ticks(stored: &Timetable<'_>, paused: SystemTime) -> SkippedTicks {
