@@ -2,13 +2,6 @@
 
 #![no_main]
 
-/// Stands for the macro of the CLI.
-macro_rules! say {
-    ($($text:tt)*) => {
-        _ = format!($($text)*)
-    };
-}
-
 // The CLI has no library.
 #[allow(dead_code)]
 #[path = "../../tasklock-cli/src/args/values.rs"]
