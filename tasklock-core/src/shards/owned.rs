@@ -1,8 +1,8 @@
 //! [`Owned`]: the shards of this instance, each with its task.
 //!
 //! A task runs the work once, backs off, and releases the lock. The instance then tries the lock again at once, for a new
-//! token. So the shard is free for one round trip. Another instance takes it then only if it is below its share, as when this
-//! one seems dead, or if each of its inspections in two rounds has met such a moment.
+//! token. So the shard is free for one round trip. An instance below its share can take it in that gap, for example if
+//! this instance seems dead. So can an instance whose inspections have all fallen into such gaps for two rounds.
 
 use std::{
     collections::BTreeMap,
