@@ -1,6 +1,6 @@
 //! [`Ledger`]: what has happened to the calls of one run. Times are in milliseconds since its start.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::workload::{Call, Workload};
 
@@ -13,10 +13,13 @@ pub(crate) type CallId = (usize, u64);
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Figures {
     pub(crate) successes: u64,
-    /// Timeouts and errors of the calls that began in the last quarter. A disconnect is no failure.
+    /// Timeouts and errors. A disconnect is no failure.
+    pub(crate) failures: u64,
+    /// The failures of the calls that began in the last quarter.
     pub(crate) calm_failures: u64,
+    /// A detached body counts if its caller has left before its end.
     pub(crate) cancelled_bodies: u64,
-    /// The time that cancelled bodies have cost: their delays, or on a semaphore their share of the permits.
+    /// The time that cancelled bodies have cost: their delays, or else their own time, as a share of the permits.
     pub(crate) wasted: f64,
     /// Bodies that began while an earlier call of their locker waited.
     pub(crate) overtaking: u64,
@@ -32,12 +35,21 @@ pub(crate) struct Figures {
     pub(crate) longest_timeout: u64,
 }
 
+impl Figures {
+    /// The share of the calls that have failed. Looping clients can fail more often although as many calls succeed.
+    pub(crate) fn failed_share(&self) -> f64 {
+        self.failures as f64 / (self.successes + self.failures).max(1) as f64
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Ledger {
     figures: Figures,
     permits: u32,
     calm_from: u64,
     waiting: BTreeMap<CallId, Waiting>,
+    /// The calls that have neither returned nor been dropped.
+    open: BTreeSet<CallId>,
     calls: u64,
     running_bodies: u32,
     delayed_until: u64,
@@ -65,6 +77,7 @@ impl Ledger {
         self.count_idle_time(now);
         self.calls += 1;
         let id = (locker, self.calls);
+        self.open.insert(id);
         self.waiting.insert(id, Waiting { since: now, has_limit: call.limit.or(call.wait).is_some() });
         id
     }
@@ -80,19 +93,20 @@ impl Ledger {
         self.running_bodies += 1;
     }
 
-    pub(crate) fn body_ends(&mut self, now: u64) {
-        self.count_idle_time(now);
-        self.running_bodies -= 1;
+    pub(crate) fn body_ends(&mut self, now: u64, id: CallId, began: u64) {
+        self.body_stops(now);
+        if !self.open.contains(&id) {
+            self.count_cancelled_body(now - began);
+        }
     }
 
     pub(crate) fn body_is_cancelled(&mut self, now: u64, began: u64) {
-        self.body_ends(now);
-        self.figures.cancelled_bodies += 1;
+        self.body_stops(now);
         if self.permits == 1 {
             self.delayed_until = now + LOCK_DELAY;
-            self.figures.wasted += LOCK_DELAY as f64;
+            self.count_cancelled_body(LOCK_DELAY);
         } else {
-            self.figures.wasted += (now - began) as f64 / f64::from(self.permits);
+            self.count_cancelled_body(now - began);
         }
     }
 
@@ -100,6 +114,7 @@ impl Ledger {
     pub(crate) fn call_ends(&mut self, now: u64, id: CallId, since: u64, call: Call, outcome: Outcome) -> bool {
         self.count_idle_time(now);
         self.waiting.remove(&id);
+        self.open.remove(&id);
         let has_failed = match outcome {
             Outcome::Success => {
                 self.figures.successes += 1;
@@ -111,6 +126,7 @@ impl Ledger {
                 !call.disconnects
             }
         };
+        self.figures.failures += u64::from(has_failed);
         self.figures.calm_failures += u64::from(has_failed && since >= self.calm_from);
         has_failed
     }
@@ -119,6 +135,16 @@ impl Ledger {
         self.count_idle_time(now);
         let unserved = self.waiting.values().filter(|call| !call.has_limit).map(|call| call.since);
         Figures { served_until: unserved.min().unwrap_or(now), ..self.figures.clone() }
+    }
+
+    fn body_stops(&mut self, now: u64) {
+        self.count_idle_time(now);
+        self.running_bodies -= 1;
+    }
+
+    fn count_cancelled_body(&mut self, wasted: u64) {
+        self.figures.cancelled_bodies += 1;
+        self.figures.wasted += wasted as f64 / f64::from(self.permits);
     }
 
     fn count_idle_time(&mut self, now: u64) {

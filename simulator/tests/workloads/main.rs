@@ -6,6 +6,9 @@
 //!   none. One cancelled body can cause that by chance, so four reruns with other calls must agree.
 //! - FIFO *collapses* if cancelled bodies waste over a fifth of the time. The *gain* compares the successes in those workloads.
 //!
+//! A detached body whose caller has left counts as cancelled, and its time as wasted, but it has no lock delay.
+//!
+//! The summary also has the share of failed calls, because looping clients can fail more often although as many calls succeed.
 //! `cargo xtask stress random workloads` runs 600 fresh seeds.
 
 #![allow(clippy::unwrap_used)]
@@ -25,27 +28,35 @@ use crate::{
 };
 
 const MOST_REGRETTED: f64 = 0.025;
+const MOST_REGRETTED_IF_DETACHED: f64 = 0.05;
 const MOST_IDLE: f64 = 0.01;
 /// Sets of 600 seeds have gains around 1.7.
 const LEAST_GAIN: f64 = 1.45;
 /// The gain of fewer workloads depends too much on their seeds.
 const WORKLOADS_FOR_GAIN: usize = 600;
 const RERUNS: u64 = 4;
+/// The summary counts the workloads whose share of failed calls differs by this much from that in FIFO order.
+const NOTABLE_FAILURES: f64 = 0.05;
 
 #[test]
 fn workloads_on_a_lock() {
-    let (runs, gain) = judge(Kind::Exclusive, 6);
+    let (runs, gain) = judge(Kind::Exclusive, 6, MOST_REGRETTED);
     assert!(runs.len() < WORKLOADS_FOR_GAIN || gain >= LEAST_GAIN, "a gain of {gain:.2}");
 }
 
 #[test]
+fn workloads_on_a_lock_with_detached_bodies() {
+    judge(Kind::Detached, 6, MOST_REGRETTED_IF_DETACHED);
+}
+
+#[test]
 fn workloads_on_a_semaphore_stay_in_order() {
-    let (runs, _) = judge(Kind::Semaphore, 2);
+    let (runs, _) = judge(Kind::Semaphore, 2, MOST_REGRETTED);
     runs.iter().for_each(|run| assert_eq!(run.ours.overtaking, 0, "{run:?}"));
 }
 
 /// Runs and checks the workloads of this many seeds. Returns their figures, and the gain.
-fn judge(kind: Kind, count: u64) -> (Vec<Run>, f64) {
+fn judge(kind: Kind, count: u64, most_regretted: f64) -> (Vec<Run>, f64) {
     let workloads: Vec<_> = seeds(count).left().map(|seed| Workload::draw(seed, kind)).collect();
     let runs = run_all(&workloads);
     let faults: Vec<_> = runs.iter().filter_map(|run| Some(format!("{}: {run:?}", run.fault()?))).collect();
@@ -61,10 +72,22 @@ fn judge(kind: Kind, count: u64) -> (Vec<Run>, f64) {
         regretted.len(),
         collapses.len(),
     );
-    println!("{summary}");
+    println!("{summary}\n{kind:?}: {}", failed_calls(&runs));
     assert!(faults.is_empty(), "{summary}\n{}", faults.join("\n"));
-    assert!(regretted.len() as f64 <= MOST_REGRETTED * runs.len() as f64, "{summary}");
+    assert!(regretted.len() as f64 <= most_regretted * runs.len() as f64, "{summary}");
     (runs, gain)
+}
+
+fn failed_calls(runs: &[Run]) -> String {
+    let shares = runs.iter().map(|run| (run.ours.failed_share(), run.fifo.failed_share()));
+    let ours = shares.clone().map(|(ours, _)| ours).sum::<f64>() / runs.len() as f64;
+    let fifo = shares.clone().map(|(_, fifo)| fifo).sum::<f64>() / runs.len() as f64;
+    let worse = shares.clone().filter(|(ours, fifo)| ours - fifo >= NOTABLE_FAILURES).count();
+    let better = shares.filter(|(ours, fifo)| fifo - ours >= NOTABLE_FAILURES).count();
+    format!(
+        "a mean of {ours:.3} of the calls fail, and {fifo:.3} in FIFO order; that share is at least {NOTABLE_FAILURES} higher in \
+         {worse} workloads, and that much lower in {better}"
+    )
 }
 
 /// The figures of one workload in both orders.

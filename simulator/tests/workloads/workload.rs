@@ -9,6 +9,8 @@ use fastrand::Rng;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Kind {
     Exclusive,
+    /// An exclusive lock whose bodies finish even if their callers leave.
+    Detached,
     /// A semaphore with several permits.
     Semaphore,
 }
@@ -84,6 +86,7 @@ pub(crate) struct Workload {
     pub(crate) repeat: u64,
     pub(crate) lockers: usize,
     pub(crate) hand_off: bool,
+    pub(crate) kind: Kind,
     /// 1 for an exclusive lock.
     pub(crate) permits: u32,
     /// The mean length of a body.
@@ -162,7 +165,7 @@ impl Workload {
     pub(crate) fn draw(seed: u64, kind: Kind) -> Self {
         let rng = &mut Rng::with_seed(seed).fork();
         let permits = match kind {
-            Kind::Exclusive => 1,
+            Kind::Exclusive | Kind::Detached => 1,
             Kind::Semaphore => pick(rng, &[2, 2, 3, 4, 8]),
         };
         let hold = scale_between(rng, 2.0, 2000.0);
@@ -194,6 +197,7 @@ impl Workload {
             repeat: 0,
             lockers: pick(rng, &[1, 1, 1, 1, 2, 3, 3, 5, 10, 10, 30, 60]),
             hand_off: rng.bool(),
+            kind,
             permits,
             hold,
             holds: pick(

@@ -8,7 +8,7 @@ use std::{
 use fastrand::Rng;
 use tasklock_core::{
     __private::seed_this_thread,
-    LockError, Locker, MemoryLock,
+    LockError, Locker, MemoryLock, Wait,
     backend::{
         AcquireReply, AsyncLock, Capabilities, Claim, Extensions, ReleaseReply, RenewReply, Request, StepResult,
         WaitReply,
@@ -22,8 +22,8 @@ use tokio::{
 };
 
 use crate::{
-    ledger::{Figures, Ledger, Outcome},
-    workload::{Call, Client, Workload},
+    ledger::{CallId, Figures, Ledger, Outcome},
+    workload::{Call, Client, Kind, Workload},
 };
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
@@ -81,19 +81,11 @@ impl World {
     }
 
     /// Returns whether the call has failed.
-    async fn make(&self, call: Call, locker: usize) -> bool {
+    async fn make(self: &Arc<Self>, call: Call, locker: usize) -> bool {
         let since = self.now();
         let id = self.note(|ledger, now| ledger.call_begins(now, locker, call));
-        let body = async {
-            self.note(|ledger, now| ledger.body_begins(now, id));
-            let began = self.now();
-            let cancelled = OnDrop(|| self.note(|ledger, now| ledger.body_is_cancelled(now, began)));
-            sleep(MS(call.hold)).await;
-            std::mem::forget(cancelled);
-            self.note(Ledger::body_ends);
-        };
         let request = async {
-            self.locked(locker, call, body).await?;
+            self.locked(locker, call, id).await?;
             if call.afterwards > 0 {
                 sleep(MS(call.afterwards)).await;
             }
@@ -107,14 +99,24 @@ impl World {
         self.note(|ledger, now| ledger.call_ends(now, id, since, call, outcome))
     }
 
-    async fn locked(&self, locker: usize, call: Call, body: impl Future<Output = ()> + Send) -> Result<(), LockError> {
+    async fn locked(self: &Arc<Self>, locker: usize, call: Call, id: CallId) -> Result<(), LockError> {
         let locker = &self.lockers[locker];
-        match (self.workload.permits, call.wait.map(MS)) {
-            (1, None) => locker.synchronized("busy", body).await,
-            (1, Some(wait)) => locker.key("busy").wait(wait).synchronized(body).await,
-            (permits, None) => locker.semaphore("busy", permits).synchronized(body).await,
-            (permits, Some(wait)) => locker.semaphore("busy", permits).wait(wait).synchronized(body).await,
+        let wait = call.wait.map_or(Wait::Forever, |wait| Wait::For(MS(wait)));
+        let body = self.clone().body(call, id);
+        match self.workload.kind {
+            Kind::Exclusive => locker.key("busy").wait(wait).synchronized(body).await,
+            Kind::Detached => locker.key("busy").wait(wait).synchronized_detached(body).await,
+            Kind::Semaphore => locker.semaphore("busy", self.workload.permits).wait(wait).synchronized(body).await,
         }
+    }
+
+    async fn body(self: Arc<Self>, call: Call, id: CallId) {
+        self.note(|ledger, now| ledger.body_begins(now, id));
+        let began = self.now();
+        let cancelled = OnDrop(|| self.note(|ledger, now| ledger.body_is_cancelled(now, began)));
+        sleep(MS(call.hold)).await;
+        std::mem::forget(cancelled);
+        self.note(|ledger, now| ledger.body_ends(now, id, began));
     }
 
     fn now(&self) -> u64 {
