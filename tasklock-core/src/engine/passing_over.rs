@@ -1,7 +1,8 @@
 //! *Passing over*: waiters that are near their callers' timeout let other waiters go first.
 //!
 //! In an overload, the first waiter is the nearest to its timeout. If it gets the lock, its body is cancelled halfway. The
-//! lock delay makes the next waiter as old, and so on, until hardly any call succeeds.
+//! lock delay makes the next waiter as old, and so on, until hardly any call succeeds. A detached body has no delay, but it ends
+//! after its caller has left, so its work is wasted, too. Below, such a body counts as cancelled.
 //!
 //! 1. The engine cannot see a timeout. It infers one if a body is cancelled at about the age of the callers that gave up just
 //!    before it. Disconnects come at any age, so they rarely agree.

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeSet, HashMap},
     fmt,
+    iter::repeat_n,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -46,13 +47,15 @@ pub(super) struct Traffic {
 pub(super) enum Arrivals {
     /// Clients arrive at random, at this percentage of the capacity.
     Open(u64),
-    /// Each locker has one client, which calls again as soon as its call has ended.
-    Looping,
+    /// Each locker has this many clients, which call again after a pause of this mean length.
+    Looping { clients: usize, pause: Duration },
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Kind {
     Exclusive,
+    /// An exclusive lock whose bodies finish even if their callers leave.
+    Detached,
     OnePermit,
     /// A pool with this many members, each with an account of its own.
     Pool(u64),
@@ -140,6 +143,10 @@ impl Figures {
     pub(super) fn rate(&self) -> f64 {
         self.successes as f64 / self.seconds as f64
     }
+
+    pub(super) fn failed_share(&self) -> f64 {
+        self.failures as f64 / (self.successes + self.failures) as f64
+    }
 }
 
 impl Service {
@@ -167,7 +174,7 @@ impl Service {
         let end = Instant::now() + Duration::from_secs(seconds);
         match traffic.arrivals {
             Arrivals::Open(percent) => self.arrive_at_random(traffic, percent, end).await,
-            Arrivals::Looping => self.loop_on_each_locker(traffic, end),
+            Arrivals::Looping { clients, pause } => self.loop_on_each_locker(traffic, clients, pause, end),
         }
         tokio::time::sleep_until(end).await;
         let figures = Figures { seconds, ..std::mem::take(&mut self.books.lock().unwrap().figures) };
@@ -176,6 +183,15 @@ impl Service {
         }
         assert_eq!((figures.lost_updates, figures.early_starts), (0, 0), "{traffic}: {figures}");
         figures
+    }
+
+    /// Lets a caller without a timeout hold the lock for `length`, once `after` has passed.
+    pub(super) fn stall(&mut self, after: Duration, length: Duration) {
+        let locker = self.lockers[0].clone();
+        self.clients.spawn(async move {
+            sleep(after).await;
+            locker.synchronized("account", async { sleep(length).await }).await.unwrap();
+        });
     }
 
     async fn arrive_at_random(&mut self, traffic: &Traffic, percent: u64, end: Instant) {
@@ -193,13 +209,16 @@ impl Service {
         }
     }
 
-    fn loop_on_each_locker(&mut self, traffic: &Traffic, end: Instant) {
-        for locker in 0..self.lockers.len() {
+    fn loop_on_each_locker(&mut self, traffic: &Traffic, clients: usize, pause: Duration, end: Instant) {
+        for locker in (0..self.lockers.len()).flat_map(|locker| repeat_n(locker, clients)) {
             let client = self.client(traffic, locker);
             let mut random = Random::new(self.random.next(u64::MAX));
             self.clients.spawn(async move {
                 while Instant::now() < end {
                     client.call(body_length(&mut random)).await;
+                    if !pause.is_zero() {
+                        sleep(MS(random.next(2 * pause.as_millis() as u64))).await;
+                    }
                 }
             });
         }
@@ -240,18 +259,20 @@ impl Client {
             books.waiting.insert((self.locker_number, books.last_call));
             (self.locker_number, books.last_call)
         });
-        let waits = OnDrop(|| self.books(|books| _ = books.waiting.remove(&call)));
-        let body = async |lease: Lease| {
-            drop(waits);
-            self.books(|books| {
-                let has_overtaken = books.waiting.range((self.locker_number, 0)..call).next().is_some();
+        let _waits = OnDrop(|| self.books(|books| _ = books.waiting.remove(&call)));
+        let client = self.clone();
+        let body = async move |lease: Lease| {
+            client.books(|books| {
+                books.waiting.remove(&call);
+                let has_overtaken = books.waiting.range((client.locker_number, 0)..call).next().is_some();
                 books.figures.overtaken += u64::from(has_overtaken);
                 books.figures.longest_wait = books.figures.longest_wait.max(since.elapsed());
             });
-            self.update(lease.member().map(str::to_owned), length).await;
+            client.update(lease.member().map(str::to_owned), length).await;
         };
         match self.kind {
             Kind::Exclusive => self.locker.synchronized_with("account", body).await?,
+            Kind::Detached => self.locker.key("account").synchronized_detached_with(body).await?,
             Kind::OnePermit => self.locker.semaphore("account", 1).synchronized_with(body).await?,
             Kind::Pool(_) => self.locker.pool("account").synchronized_with(body).await?,
         }

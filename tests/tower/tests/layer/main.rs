@@ -5,6 +5,7 @@
 mod grpc;
 mod guards;
 mod manual;
+mod overload;
 mod readiness;
 mod requests;
 mod streams;
