@@ -6,8 +6,9 @@
 //!
 //! 1. The engine cannot see a timeout. It infers one if a body is cancelled at about the age of the callers that gave up just
 //!    before it. Disconnects come at any age, so they rarely agree.
-//! 2. If the first waiter is near that age, the newest waiter that is not gets the lock. It has the most time left, which its
-//!    request may still need after the release.
+//! 2. If the first waiter is near that age, the middle one of the waiters that are not gets the lock. The oldest of them has
+//!    too little time left for a request that works on after the release. The newest is often a looping client that has just
+//!    finished, so the others would wait out their timeout.
 //! 3. If all waiters are near it, the process *gives way*: it releases the lease, and requests a new one. The waiters of
 //!    other processes then go first; without a queue at the store, they get a moment to poll. The new grant is used in any
 //!    case, so the lock never stays idle.

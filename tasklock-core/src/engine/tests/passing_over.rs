@@ -45,15 +45,18 @@ fn only_a_waiter_near_the_timeout_is_passed_over() {
 }
 
 #[test]
-fn the_newest_waiter_goes_first() {
-    let mut process = Process::with_timeout_inferred();
-    let attempt = call(&process.acquire(11));
-    for task in [12, 13] {
-        process.now = process.now.after(S(3));
-        process.acquire(task);
+fn the_middle_one_of_the_other_waiters_goes_first() {
+    for (others, served) in [(1, 13), (2, 14), (3, 14), (5, 15)] {
+        let mut process = Process::with_timeout_inferred();
+        let attempt = call(&process.acquire(11));
+        process.acquire(12);
+        process.now = process.now.after(S(6));
+        for task in 13..13 + others {
+            process.acquire(task);
+        }
+        process.now = process.now.after(S(1));
+        assert_eq!(granted_to(&process.answer(&attempt, grant(20))), Some(served), "{others} others");
     }
-    process.now = process.now.after(S(1));
-    assert_eq!(granted_to(&process.answer(&attempt, grant(20))), Some(13));
 }
 
 #[test]
