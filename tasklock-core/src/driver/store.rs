@@ -188,8 +188,9 @@ pub(super) fn no_answer(call: &Call, waited: Duration) -> Reply {
 }
 
 /// Names no time limit, because that shrinks with the lease: the last retry before a loss may have only milliseconds.
+/// It does not claim silence either: on a busy record, the store may have answered each write with a conflict.
 pub(super) fn unanswered_renewal() -> Reply {
-    BackendError::own_timeout("the store did not answer in time").into()
+    BackendError::own_timeout("the store did not confirm the renewal in time").into()
 }
 
 fn request(key: &Key, call: &StoreCall, intent: Intent, first_sent: Mono) -> Request {

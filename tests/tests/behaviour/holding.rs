@@ -86,7 +86,7 @@ async fn a_failure_that_is_over_explains_no_later_timeout() {
     guard.extend(ttl).await.unwrap();
     faults.always(Op::Renew, Fault::Hang);
     let error = guard.extend(ttl).await.unwrap_err().to_string();
-    assert!(error.contains("did not answer"), "{error}");
+    assert!(error.contains("did not confirm"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -111,7 +111,7 @@ async fn a_loss_does_not_name_the_limit_of_the_last_renewal() {
     faults.always(Op::Renew, Fault::Hang);
     guard.lost().await;
     let error = guard.check().unwrap_err().to_string();
-    assert!(error.contains("the store did not answer in time"), "{error}");
+    assert!(error.contains("the store did not confirm the renewal in time"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
