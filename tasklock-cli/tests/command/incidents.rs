@@ -5,7 +5,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use tasklock::{LockError, locks::Once};
 use tasklock_tests::{eventually, servers::RedisServer};
 
@@ -14,6 +14,7 @@ use super::{Shell, ended, json, status, text};
 /// The flags of a yearly job, whose tick stays the same during a test. Its fields have tabs between them.
 const YEARLY: &str = "--cron 0\t3\t29\t2\t* --zone UTC";
 const EARLIER_TICK: &str = "2020-02-29T03:00:00Z";
+const NINE_HOURS: SignedDuration = SignedDuration::from_hours(9);
 
 async fn once(shell: &Shell, flags: &str, script: &str) -> Output {
     shell.run(format!("once report {YEARLY} {flags}").trim_end(), script).await
@@ -21,10 +22,14 @@ async fn once(shell: &Shell, flags: &str, script: &str) -> Output {
 
 /// Stores the job's expression, as a service does that starts at this time.
 async fn schedule_at(shell: &Shell, start: &str, cron: &str) {
+    schedule_in(shell, "UTC", start, cron).await;
+}
+
+async fn schedule_in(shell: &Shell, zone: &str, start: &str, cron: &str) {
     let start = SystemTime::try_from(start.parse::<Timestamp>().unwrap()).unwrap();
     let lock = tasklock::connect(&shell.url).await.unwrap();
     let has_schedule = async || lock.job("report").status().await.unwrap().is_some_and(|job| job.schedule.is_some());
-    let schedule = lock.schedule("report", cron, "UTC").unwrap().with_clock(move || start);
+    let schedule = lock.schedule("report", cron, zone).unwrap().with_clock(move || start);
     schedule.until(eventually("the store has the schedule", has_schedule)).run(async |_| {}).await.unwrap();
 }
 
@@ -45,17 +50,24 @@ fn ticks_in(text: &str) -> Vec<String> {
     words.filter(|word| word.parse::<Timestamp>().is_ok()).map(str::to_owned).collect()
 }
 
+fn shell_in(zone: &str, url: String) -> Shell {
+    Shell { environment: vec![("TZ", zone.to_owned())], ..Shell::new(url) }
+}
+
 /// The steps of the section "In an incident" of the manual: a nightly job fails twice, and stays paused for two more nights.
+/// Its crontab line runs in Tokyo, and the operator's shell has UTC.
 #[tokio::test]
 async fn a_harmful_job_is_stopped_repaired_and_repeated() {
     let server = RedisServer::start();
-    let shell = Shell::new(server.url());
-    // The last night was half a day ago, so that no tick falls into this test.
-    let last_night = (Timestamp::now().as_second() / 3600 - 12) * 3600;
-    let nights = [3, 2, 1, 0].map(|ago| Timestamp::from_second(last_night - ago * 86_400).unwrap().to_string());
-    let cron = format!("0\t{}\t*\t*\t*", last_night / 3600 % 24);
-    schedule_at(&shell, &Timestamp::from_second(last_night - 3 * 86_400 - 3600).unwrap().to_string(), &cron).await;
-    let line = format!("once report --cron {cron} --zone UTC");
+    let shell = shell_in("Asia/Tokyo", server.url());
+    let operator = shell_in("UTC", server.url());
+    // The next night is not due yet, but the crontab line runs it, because a start may be a minute early.
+    let tonight = Timestamp::now().as_second() + 59;
+    let hours_ago = |hours: i64| Timestamp::from_second(tonight - hours * 3600).unwrap();
+    let nights = [4, 3, 2, 1].map(|days| hours_ago(24 * days).to_string());
+    let cron = format!("{}\t{}\t{}\t*\t*\t*", tonight % 60, tonight / 60 % 60, (tonight / 3600 + 9) % 24);
+    schedule_in(&shell, "Asia/Tokyo", &hours_ago(4 * 24 + 1).to_string(), &cron).await;
+    let line = format!("once report --cron {cron}");
     let with_tick = |tick: &str| format!("{line} --tick {tick}");
 
     assert_eq!(status(&shell.run(&with_tick(&nights[0]), "exit 3").await), 3);
@@ -81,18 +93,50 @@ async fn a_harmful_job_is_stopped_repaired_and_repeated() {
     assert!(unpaused == 0 && since.contains("was paused since 20"), "{answer}");
     let copied: Vec<_> = failed.chain(ticks_in(skipped)).collect();
     assert_eq!(copied, nights);
-    let by_hand = shell.run(&line, "echo > taken-over").await;
-    assert_says((status(&by_hand), text(&by_hand.stderr)), 0, &format!("add `--tick {}`", nights[3]));
 
+    let pasted = operator.run(&with_tick(&nights[0]), "echo > taken-over").await;
+    assert_says((status(&pasted), text(&pasted.stderr)), 64, "is no tick of this job in the zone UTC");
+    // The operator accepts a tick of that hint, instead of correcting the zone.
+    let in_wrong_zone = with_tick(&hours_ago(4 * 24 - 9).to_string()) + " --zone UTC";
+    assert_eq!(status(&operator.run(&in_wrong_zone, "true").await), 0);
+
+    let report = r#"TZ=JST-9 date -d "$TASKLOCK_TICK" +%F"#;
+    let date_of = |tick: &str| format!("{}\n", (tick.parse::<Timestamp>().unwrap() + NINE_HOURS).strftime("%F"));
     let service = tasklock::connect(&shell.url).await.unwrap();
     for [for_the_cli, for_rust] in copied.as_chunks().0 {
-        assert_eq!(&text(&shell.run(&with_tick(for_the_cli), "printf $TASKLOCK_TICK").await.stdout), for_the_cli);
+        let repeated = operator.run(&(with_tick(for_the_cli) + " --zone Asia/Tokyo"), report).await;
+        assert_eq!(text(&repeated.stdout), date_of(for_the_cli), "{repeated:?}");
         let tick = SystemTime::try_from(for_rust.parse::<Timestamp>().unwrap()).unwrap();
         assert_eq!(service.once("report", tick).run(async {}).await.unwrap(), Once::Ran(()));
     }
     assert_says(said(&shell, "jobs --check").await, 0, "OK");
+    let next_night = shell.run(&line, report).await;
+    assert_eq!(
+        (status(&next_night), text(&next_night.stdout)),
+        (0, date_of(&hours_ago(0).to_string())),
+        "{next_night:?}"
+    );
     assert_says(said(&shell, "jobs --runs").await, 0, ": failed (its process ended, or lost the lock) on web-1");
-    assert!(!shell.folder.file("taken-over").exists());
+    assert!(!shell.folder.file("taken-over").exists() && !operator.folder.file("taken-over").exists());
+}
+
+#[tokio::test]
+async fn only_a_call_without_a_tick_stores_its_schedule() {
+    let shell = Shell::of_files();
+    let stored = async || json(&shell, "jobs --json").await["schedule"].clone();
+    once(&shell, &format!("--tick {EARLIER_TICK}"), "true").await;
+    assert!(stored().await.is_null());
+
+    schedule_at(&shell, "2012-01-01T00:00:00Z", "0 3 29 2 *").await;
+    let before = stored().await;
+    for flags in
+        ["--cron @yearly --zone Asia/Tokyo --tick 2015-12-31T15:00:00Z", "--every 1d --tick 2016-01-01T00:00:00Z"]
+    {
+        assert_eq!(text(&shell.run(&format!("once report {flags}"), "echo ran").await.stdout), "ran\n");
+        assert_eq!(stored().await, before, "{flags}");
+    }
+    shell.run("once report --cron @yearly --zone Asia/Tokyo", "true").await;
+    assert_eq!(stored().await["zone"], "Asia/Tokyo");
 }
 
 #[tokio::test]
@@ -126,6 +170,7 @@ async fn unpause_names_all_ticks_after_the_last_run() {
 #[tokio::test]
 async fn unpause_names_no_tick_from_before_the_expression() {
     let shell = Shell::of_files();
+    schedule_at(&shell, &Timestamp::now().to_string(), "0 3 29 2 *").await;
     once(&shell, "--tick 2012-02-29T03:00:00Z", "true").await;
     shell.show("pause report").await;
     assert_says(said(&shell, "unpause report").await, 0, "has skipped no tick");
@@ -143,7 +188,7 @@ async fn unpause_does_not_guess_the_ticks_of_an_expression_that_came_in_the_paus
 #[tokio::test]
 async fn unpause_names_the_expression_whose_ticks_it_has_counted() {
     let shell = Shell::of_files();
-    once(&shell, "--tick 2012-02-29T03:00:00Z", "true").await;
+    once(&shell, "", "true").await;
     shell.show("pause report").await;
     shell.run("once report --cron @hourly --zone UTC", "true").await;
     assert_says(said(&shell, "unpause report").await, 0, r#"has skipped no tick of "0 3 29 2 *""#);
@@ -199,8 +244,11 @@ async fn a_late_start_of_cron_does_not_run_the_tick_of_a_pause() {
     let due = Timestamp::now().as_second() - 2;
     shell.show("unpause report").await;
     let flags = format!("--cron {}\t{}\t*\t*\t*\t* --zone UTC", due % 60, due / 60 % 60);
-    assert_eq!(text(&shell.run(&format!("once report {flags}"), "echo ran").await.stdout), "");
-    let repeat = format!("once report {flags} --tick {}", Timestamp::from_second(due).unwrap());
+    let tick = Timestamp::from_second(due).unwrap();
+    let late = shell.run(&format!("once report {flags}"), "echo ran").await;
+    assert_eq!(text(&late.stdout), "");
+    assert_says((status(&late), text(&late.stderr)), 0, &format!("add `--tick {tick}`"));
+    let repeat = format!("once report {flags} --tick {tick}");
     assert_eq!(text(&shell.run(&repeat, "echo ran").await.stdout), "ran\n");
 }
 

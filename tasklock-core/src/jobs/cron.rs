@@ -167,7 +167,7 @@ impl Cron {
         };
         let limit = format!(
             "this machine's zone gives the job other ticks than {there}, in which it has last run or started, so it would run \
-             twice: name one zone in all instances"
+             twice: name the job's zone here, or another zone in all instances"
         );
         Err(InvalidOption::new("zone", "local", limit))
     }

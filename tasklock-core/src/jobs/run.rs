@@ -155,7 +155,7 @@ pub enum Trigger {
     },
     /// `tasklock once --cron`, which finds its own tick. A late start never runs a tick that was due in a pause.
     Crontab,
-    /// `tasklock once --tick`. It fails if the store cannot tell whether that tick is done.
+    /// `tasklock once --tick`. It fails if the store cannot tell whether that tick is done, and never changes the schedule.
     Repeat,
     /// Any other call of `once`. It may repeat an earlier tick.
     Call,

@@ -65,8 +65,10 @@ impl Run<'_> {
                 // Store the start of this instance, so that the run of a later instance replaces the schedule at once.
                 (!differs || !stored.is_newer_and_alive(started, start)).then_some(started.min(start.began))
             }
-            Trigger::Call | Trigger::Repeat if self.rules.period.is_none() && stored.is_repeat(self.tick) => None,
-            Trigger::Call | Trigger::Repeat | Trigger::Crontab => Some(start.began),
+            // An operator's shell may have another zone than the scheduler, which would then reject the stored one.
+            Trigger::Repeat => None,
+            Trigger::Call if self.rules.period.is_none() && stored.is_repeat(self.tick) => None,
+            Trigger::Call | Trigger::Crontab => Some(start.began),
         }
     }
 
