@@ -151,6 +151,11 @@ impl Run<'_> {
         RunPhase::Ended(match (result, concluded) {
             (Err(failure), _) => Err(Undone::Job(failure)),
             (Ok(_), Err(error)) if !self.rules.at_most_once => {
+                // `ShutDown` would tell the caller that the job has not begun.
+                let error = match error {
+                    LockError::ShutDown => BackendError::unknown(error.to_string()).into(),
+                    error => error,
+                };
                 Err(error.in_doubt("the job has run, but its tick may not be recorded").into())
             }
             (Ok(value), _) => Ok(Once::Ran(value)),
