@@ -170,7 +170,9 @@ pub(crate) async fn schedule(
         let is_paused = matches!(event, ScheduleEvent::Paused(_));
         let begins_pause =
             !matches!(event, ScheduleEvent::Next(_)) && !is_in_pause.swap(is_paused, Relaxed) && is_paused;
-        if let ScheduleEvent::Interrupted { error: LockError::Backend(_), .. } = event {
+        let is_outage = matches!(event, ScheduleEvent::Interrupted { error: LockError::Backend(_), .. });
+        // The report of an outage promises retries, which a stopping schedule does not make.
+        if is_outage && !supervisor.stop.is_cancelled() {
             outage::report(Failure::new(STORE, format!("{key:?}: {event}")), Duration::MAX);
         } else if verbose || event.is_problem() || begins_pause {
             say!("{key:?}: {event}");

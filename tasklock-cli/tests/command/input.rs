@@ -61,8 +61,8 @@ async fn no_retry_follows_after_a_pipe_was_read() {
         let said = text(&ended.stderr);
         assert_eq!((status(&ended), shell.read("runs").len()), (3, 1), "{said}");
         assert!(
-            said.contains("will not be retried, because the command has read from a pipe")
-                && !said.contains("starts in"),
+            said.contains("this process does not retry it, because the command has read from a pipe")
+                && !said.contains("is due in"),
             "{said}"
         );
         assert!(json(&shell, "jobs --json").await["last_run"].is_null());
@@ -118,7 +118,7 @@ async fn a_pipe_that_cannot_be_observed_allows_a_retry_only_without_a_writer() {
 /// supervisord gives each program an idle pipe of root.
 #[tokio::test]
 async fn a_schedule_also_retries_if_that_pipe_stays_empty() {
-    for (bytes, expected) in [("", "retry 1 of 1 starts in"), ("rest", "cannot see whether")] {
+    for (bytes, expected) in [("", "retry 1 of 1 is due in"), ("rest", "cannot see whether")] {
         let shell = Shell::of_files();
         let (reader, mut writer) = pipe().unwrap();
         writer.write_all(bytes.as_bytes()).unwrap();

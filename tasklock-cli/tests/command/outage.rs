@@ -85,6 +85,23 @@ async fn a_schedule_says_that_it_retries() {
 #[cfg(feature = "stress")]
 mod long {
     use super::*;
+    use crate::ended;
+
+    #[tokio::test]
+    async fn a_stopping_schedule_reports_its_tick_in_doubt_and_promises_no_retry() {
+        let server = RedisServer::start();
+        let shell = Shell::new(server.url());
+        let script = "echo in > in; while ! test -e go; do sleep 0.01; done";
+        let mut schedule = shell.start("schedule job --catch-up --cron @yearly --ttl 3s", script);
+        shell.written("in").await;
+        server.pause();
+        std::fs::write(shell.folder.file("go"), "").unwrap();
+        // This warning comes after the lease has expired.
+        until_said(&mut schedule, "the store has not confirmed the tick").await;
+        signal(schedule.id().unwrap(), Signal::TERM);
+        let said = text(&ended(schedule).await.stderr);
+        assert!(said.contains("its tick may not be recorded") && !said.contains("retrying"), "{said}");
+    }
 
     #[tokio::test]
     async fn a_job_names_the_outage_that_delays_the_record_of_its_tick() {

@@ -85,18 +85,18 @@ pub(super) async fn attempt<T, E, F: Future<Output = Result<T, Failed<E>>>, N: F
             Err(failure) => failure,
         };
         if let Some(obstacle) = failure.obstacle {
-            warn(format!("the job failed, and will not be retried, because {obstacle}"));
+            warn(format!("the job failed, and this process does not retry it, because {obstacle}"));
             return Err(failure);
         }
         failures += 1;
         let backoff = BACKOFF.backoff(failures);
-        let text = format!("the job failed; retry {failures} of {retries} starts in {backoff:.1?}: {}", failure.text);
+        let text = format!("the job failed; retry {failures} of {retries} is due in {backoff:.1?}: {}", failure.text);
         let backoff = async {
             warn(text);
             join!(sleep(backoff), async { _ = note(failures).await });
             let is_paused = is_paused().await;
             if is_paused {
-                warn("the job will not be retried, because it is paused".to_owned());
+                warn("this process does not retry the job, because it is paused".to_owned());
             }
             is_paused
         };

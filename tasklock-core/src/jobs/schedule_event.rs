@@ -28,10 +28,11 @@ pub enum ScheduleEvent {
         /// The message of the error.
         error: String,
     },
-    /// The store failed, or the lock was lost. This process tries the tick again.
+    /// The store failed, or the lock was lost. This process tries the tick again, unless it is stopping, the job is
+    /// paused, or the tick has become too late.
     #[non_exhaustive]
     Interrupted {
-        /// The tick that is tried again.
+        /// The tick that is not known to be done.
         tick: SystemTime,
         /// The cause.
         error: LockError,
@@ -92,7 +93,7 @@ impl fmt::Display for ScheduleEvent {
             ScheduleEvent::Paused(tick) => write!(f, "skipping the tick {}, because of a pause", utc(*tick)),
             ScheduleEvent::Failed { tick, error } => write!(f, "the job for {} failed: {}", utc(*tick), Escaped(error)),
             ScheduleEvent::Interrupted { tick, error } => {
-                write!(f, "the job for {} will be retried: {}", utc(*tick), Escaped(error))
+                write!(f, "could not complete the tick {}: {}", utc(*tick), Escaped(error))
             }
             ScheduleEvent::LeftOut { first, last, cause } => {
                 let cause = match cause {

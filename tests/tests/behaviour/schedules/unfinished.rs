@@ -101,7 +101,8 @@ async fn an_instance_repeats_it_three_times_after_losing_the_lock() {
     });
     sleep(60 * MINUTE).await;
     assert_eq!(journal.runs(), [10; 4]);
-    assert_eq!([journal.count("will be retried"), journal.count("failed: ")], [3, 1], "{:?}", journal.problems());
+    let counts = ["could not complete the tick", "failed: "].map(|part| journal.count(part));
+    assert_eq!(counts, [3, 1], "{:?}", journal.problems());
 }
 
 #[tokio::test(start_paused = true)]
