@@ -119,7 +119,7 @@ pub enum ReleaseMode {
 ///
 /// Tasks of one locker are served in order, although readers that wait together may change places. But if callers keep
 /// timing out on a key, as in an overload, waiters near their timeout are passed over. [`Strict`](Fairness::Strict) keeps
-/// the order even then, on every store. It therefore needs a `wait` well below your timeout, or most calls fail.
+/// the order even then, on every store. It therefore needs a `wait` below your timeout, or most calls fail in an overload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub enum Fairness {

@@ -1,7 +1,7 @@
 //! The table of a busy key. `--nocapture` prints each row.
 
 use super::{
-    share_of_ten_lockers,
+    loops_with_a_stall, share_of_ten_lockers,
     traffic::{CAPACITY, Kind, Traffic},
 };
 
@@ -49,6 +49,26 @@ async fn ten_lockers_without_a_queue() {
 async fn many_lockers() {
     all_reach(0.8, half_too_many_calls(30)).await;
     all_reach(0.7, half_too_many_calls(60)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn detached_bodies() {
+    let rows = [1, 10, 60].into_iter().flat_map(half_too_many_calls);
+    all_reach(0.9, rows.map(|traffic| Traffic { kind: Kind::Detached, ..traffic })).await;
+}
+
+/// Chance decides how often the key falls back into passing over, so this takes a mean.
+#[tokio::test(start_paused = true)]
+async fn looping_clients() {
+    for kind in [Kind::Exclusive, Kind::Detached] {
+        let mut shares = Vec::new();
+        for seed in 1..=16 {
+            shares.push(loops_with_a_stall(Traffic { kind, seed, ..Traffic::at(0, 1_000) }).await.failed_share());
+        }
+        let mean = shares.iter().sum::<f64>() / 16.0;
+        println!("{kind:?}: a mean of {mean:.3} of the calls fail");
+        assert!(mean < 0.25, "{kind:?}: {shares:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
