@@ -11,7 +11,7 @@
 use std::{
     env,
     error::Error,
-    time::{Duration, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use tasklock::locks::Once;
@@ -23,7 +23,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let name = env::var("JOB_NAME").unwrap_or_else(|_| "report-29967060".to_owned()); // without Kubernetes, an example
     let minute: u64 = name.rsplit('-').next().unwrap_or_default().parse()?;
     let due = UNIX_EPOCH + Duration::from_secs(60 * minute);
-    match lock.once("report", due).run_result(report()).await? {
+    match lock.once("report", due).run_result(report(due)).await? {
         Once::Ran(orders) => println!("reported {orders} orders"),
         Once::Paused => println!("an operator has paused the job"),
         _ => println!("done already"),
@@ -33,6 +33,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// Fails if `ORDERS` is no number. Kubernetes then starts another pod, which runs the job again.
-async fn report() -> Result<u32, Box<dyn Error>> {
+async fn report(due: SystemTime) -> Result<u32, Box<dyn Error>> {
+    eprintln!("counts the orders until {due:?}");
     Ok(env::var("ORDERS").unwrap_or_else(|_| "12".to_owned()).parse()?)
 }
