@@ -32,6 +32,7 @@ impl Locker {
     /// assert!(matches!(lock.availability("job=7", Duration::from_mins(1))?, Availability::ExpiresInTime(_)));
     /// # Ok(()) }
     /// ```
+    #[doc(alias = "is_locked")]
     pub fn inspect(&self, key: impl IntoKey) -> Result<LockState, LockError> {
         self.block("locker.inspect(key)", async |locker| locker.inspect(key).await)
     }

@@ -67,6 +67,7 @@ impl Locker {
     /// # Cancel safety
     ///
     /// This future can be dropped at any time.
+    #[doc(alias = "is_locked")]
     pub async fn inspect(&self, key: impl IntoKey) -> Result<LockState, LockError> {
         let key = key.into_key_in(self.prefix())?;
         self.look(&key).await
