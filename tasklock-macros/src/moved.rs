@@ -94,6 +94,13 @@ pub(crate) fn is_used(name: &Ident, body: &Block) -> bool {
     uses.found().is_some()
 }
 
+/// Like [`is_used`], but also if the body shadows the parameter, because a use may come before that.
+pub(crate) fn may_use(name: &Ident, body: &Block) -> bool {
+    let mut uses = Uses { counts_fields: true, ..Uses::of(name) };
+    uses.visit_block(body);
+    uses.used.is_some()
+}
+
 /// Generates clones of the owned parameters that `key` passes to a function, as in `key_of(raw)`, and that `value`
 /// needs later.
 pub(crate) fn spare(key: Option<&Expr>, value: &Expr, names: &Names) -> TokenStream {
@@ -172,7 +179,8 @@ impl Uses {
                 }
                 _ => {}
             }
-            after_dot = matches!(&token, TokenTree::Punct(p) if p.as_char() == '.');
+            // The two dots of a range precede no field.
+            after_dot = !after_dot && matches!(&token, TokenTree::Punct(p) if p.as_char() == '.');
         }
     }
 }

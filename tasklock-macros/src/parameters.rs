@@ -1,8 +1,10 @@
 //! Moves the parameters of a function into its body, so that they are dropped under the lock.
 //!
-//! **The body takes each owned parameter, unless `on_error` names it.** The macro sees no types, and does not guess. If
-//! an option has consumed a parameter, or a detached body cannot own it, the compiler reports an error. Three kinds of
-//! parameters are exempt:
+//! **The body takes each owned parameter, unless `on_error` names it.** It takes even that one if it is `mut`, or if a
+//! detached body needs it. Otherwise the body would change copies of its fields, or outlive the rest of it.
+//!
+//! The macro sees no types, and does not guess. If an option or `on_error` needs a parameter that the body has taken, or a
+//! detached body cannot own it, the compiler reports an error. Three kinds of parameters are exempt:
 //!
 //! - A parameter whose type shows that its drop has no effect, such as `&str` or `String`.
 //! - With `detach`, a parameter whose type shows a lifetime, because no task can own it.
@@ -23,7 +25,7 @@ use syn::{Attribute, Block, FnArg, Meta, Pat, PatIdent, ReceiverKind, Signature,
 use crate::attr::Args;
 use crate::function::{Function, FutureFn, Kind};
 use crate::key::Access;
-use crate::moved::{is_named_in, is_used, mentions};
+use crate::moved::{is_named_in, is_used, may_use, mentions};
 use crate::names::{Names, hidden};
 use crate::types::{borrows, has_no_effect_on_drop};
 
@@ -42,6 +44,7 @@ pub(crate) struct Captures {
 /// A variable that owns a parameter, or a part of one.
 struct Variable {
     name: Ident,
+    is_mut: bool,
     /// The attributes of its declaration.
     attrs: Vec<Attribute>,
 }
@@ -79,13 +82,16 @@ pub(crate) fn capture(function: &mut Function, args: &Args, key_values: &[&Acces
         variables.extend(future.arguments.iter().filter_map(|statement| rebound_by(statement, sig, args)).flatten());
     }
     if let Some(on_error) = args.on_error_call() {
-        variables.retain(|variable| !is_named_in(&variable.name, on_error));
+        variables.retain(|Variable { name, is_mut, .. }| {
+            let is_needed_detached = args.detach.is_given() && (may_use(name, &body) || is_guard(name));
+            *is_mut || is_needed_detached || !is_named_in(name, on_error)
+        });
     }
 
     if !variables.is_empty() {
         attrs.iter_mut().for_each(allow_instead_of_expecting_unused);
     }
-    for Variable { name, attrs } in variables.iter().rev() {
+    for Variable { name, attrs, .. } in variables.iter().rev() {
         let conditions = attrs.iter().filter(|attribute| attribute.path().is_ident("cfg"));
         captures.in_body.extend(quote!(#(#conditions)* let _ = &#name;));
         // The capture counts as a use, so another variable must cause the warning about an unused parameter. A name in
@@ -138,11 +144,15 @@ fn prepare_signature(sig: &mut Signature, is_mentioned: &dyn Fn(&Ident) -> bool)
 
 /// Returns the variables that a parameter declares, unless they are exempt.
 fn declared_by(parameter: &FnArg, args: &Args) -> Vec<Variable> {
-    let (names, attrs) = match parameter {
-        FnArg::Receiver(receiver) => (vec![Ident::new("self", receiver.self_token.span)], &receiver.attrs),
-        FnArg::Typed(typed) => (owners(&typed.pat), &typed.attrs),
+    let variables = match parameter {
+        FnArg::Receiver(receiver) => vec![Variable {
+            name: Ident::new("self", receiver.self_token.span),
+            is_mut: receiver.mutability.is_some(),
+            attrs: receiver.attrs.clone(),
+        }],
+        FnArg::Typed(typed) => owners(&typed.pat, &typed.attrs),
     };
-    unless_exempt(names, attrs, parameter, args)
+    unless_exempt(variables, parameter, args)
 }
 
 /// Returns the variables of a statement that rebinds a parameter inside a future, such as `let Path(id) = __arg1;`,
@@ -151,14 +161,14 @@ fn rebound_by(statement: &Stmt, sig: &Signature, args: &Args) -> Option<Vec<Vari
     let Stmt::Local(local) = statement else { return None };
     let value = &local.init.as_ref()?.expr;
     let parameter = sig.inputs.iter().find(|parameter| match parameter {
-        FnArg::Typed(typed) => owners(&typed.pat).iter().any(|name| mentions(value, name)),
+        FnArg::Typed(typed) => owners(&typed.pat, &[]).iter().any(|variable| mentions(value, &variable.name)),
         FnArg::Receiver(_) => false,
     })?;
-    Some(unless_exempt(owners(&local.pat), &local.attrs, parameter, args))
+    Some(unless_exempt(owners(&local.pat, &local.attrs), parameter, args))
 }
 
 /// Returns those variables of a parameter that its type does not exempt from the rule.
-fn unless_exempt(names: Vec<Ident>, attrs: &[Attribute], parameter: &FnArg, args: &Args) -> Vec<Variable> {
+fn unless_exempt(mut variables: Vec<Variable>, parameter: &FnArg, args: &Args) -> Vec<Variable> {
     let has_no_effect = match parameter {
         FnArg::Typed(typed) => has_no_effect_on_drop(&typed.ty),
         FnArg::Receiver(receiver) => match &receiver.kind {
@@ -168,8 +178,8 @@ fn unless_exempt(names: Vec<Ident>, attrs: &[Attribute], parameter: &FnArg, args
     };
     // A borrowed guard is not exempt, because an error is better than a body that runs without its guard.
     let stays_with_caller = |name: &Ident| args.detach.is_given() && borrows(parameter) && !is_guard(name);
-    let taken = names.into_iter().filter(|name| !has_no_effect && !stays_with_caller(name));
-    taken.map(|name| Variable { name, attrs: attrs.to_vec() }).collect()
+    variables.retain(|variable| !has_no_effect && !stays_with_caller(&variable.name));
+    variables
 }
 
 /// Removes the `let __self = self;` of `#[async_trait]` from the body, where it would be dropped before the other
@@ -187,18 +197,19 @@ fn take_renamed_self(future: &mut FutureFn, body: &Block, receiver: &mut Variabl
 }
 
 /// Returns the variables of a pattern that own their values.
-fn owners(pattern: &Pat) -> Vec<Ident> {
-    struct Owners(Vec<Ident>);
+fn owners(pattern: &Pat, attrs: &[Attribute]) -> Vec<Variable> {
+    struct Owners(Vec<PatIdent>);
     impl Visit<'_> for Owners {
         fn visit_pat_ident(&mut self, pattern: &PatIdent) {
             if pattern.by_ref.is_none() {
-                self.0.push(pattern.ident.clone());
+                self.0.push(pattern.clone());
             }
         }
     }
     let mut owners = Owners(Vec::new());
     owners.visit_pat(pattern);
-    owners.0
+    let variable = |it: PatIdent| Variable { name: it.ident, is_mut: it.mutability.is_some(), attrs: attrs.to_vec() };
+    owners.0.into_iter().map(variable).collect()
 }
 
 /// Whether the name is one like `_permit`. Names with two underscores come from macros.

@@ -310,6 +310,40 @@ async fn only_a_parameter_that_on_error_names_stays_outside() {
 }
 
 #[tokio::test]
+async fn the_body_takes_a_parameter_whose_name_on_error_binds_again() {
+    #[synchronized(key = "job", detach, on_error = |error| match error {
+        LockError::Held { holder, .. } => Ok(holder.is_some().into()),
+        error => Err(error),
+    })]
+    async fn detached(holder: Report) -> Done {
+        Ok(holder.rows)
+    }
+    #[synchronized(key = "job", on_error = |error| match error {
+        LockError::Held { holder, .. } => Ok(holder.is_some().into()),
+        error => Err(error),
+    })]
+    async fn changed((mut holder,): (Report,)) -> Done {
+        holder.rows += 1;
+        Ok(holder.rows)
+    }
+    let drops = Drops::default();
+    locked(detached(drops.report('a'))).await.unwrap();
+    locked(changed((drops.report('b'),))).await.unwrap();
+    assert_eq!(drops.take(), "AB");
+}
+
+#[tokio::test]
+async fn on_error_keeps_a_parameter_that_a_detached_body_does_not_use() {
+    #[synchronized(key = "job", detach, on_error = |_| Ok(label.rows))]
+    async fn detached(report: Report, label: Report) -> Done {
+        Ok(report.rows)
+    }
+    let drops = Drops::default();
+    locked(detached(drops.report('a'), drops.report('b'))).await.unwrap();
+    assert_eq!(drops.take(), "Ab");
+}
+
+#[tokio::test]
 async fn a_capture_causes_no_warning() {
     type Width = usize;
     #[synchronized(key = "job")]
