@@ -1,7 +1,7 @@
 //! Locks for synchronous code.
 //!
 //! Start with [`connect`]. The calls block their thread. On a thread that runs tokio tasks, they fail with
-//! [`LockError::WouldBlock`]. The module [`tasklock_core::blocking`] describes two mistakes that tasklock cannot
+//! [`LockError::BlockingInAsync`]. The module [`tasklock_core::blocking`] describes two mistakes that tasklock cannot
 //! detect.
 
 use tasklock_core::LockError;
@@ -15,7 +15,7 @@ pub use tasklock_core::blocking::*;
 ///
 /// # Errors
 ///
-/// As [`tasklock::connect`](crate::connect()). [`LockError::WouldBlock`] on a thread that runs tokio tasks.
+/// As [`tasklock::connect`](crate::connect()). [`LockError::BlockingInAsync`] on a thread that runs tokio tasks.
 ///
 /// # Examples
 ///

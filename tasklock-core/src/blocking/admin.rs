@@ -18,7 +18,7 @@ impl Locker {
     ///
     /// # Errors
     ///
-    /// As the asynchronous call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
+    /// As the asynchronous call. [`LockError::BlockingInAsync`] on a thread that runs tokio tasks.
     ///
     /// # Examples
     ///
@@ -41,7 +41,7 @@ impl Locker {
     ///
     /// # Errors
     ///
-    /// As the asynchronous call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
+    /// As the asynchronous call. [`LockError::BlockingInAsync`] on a thread that runs tokio tasks.
     pub fn inspect_all<K: IntoKey>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -53,7 +53,7 @@ impl Locker {
     ///
     /// # Errors
     ///
-    /// As the asynchronous call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
+    /// As the asynchronous call. [`LockError::BlockingInAsync`] on a thread that runs tokio tasks.
     pub fn availability(&self, key: impl IntoKey, patience: Duration) -> Result<Availability, LockError> {
         self.block("locker.availability(key, patience)", async |locker| locker.availability(key, patience).await)
     }
@@ -62,7 +62,7 @@ impl Locker {
     ///
     /// # Errors
     ///
-    /// As the asynchronous call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
+    /// As the asynchronous call. [`LockError::BlockingInAsync`] on a thread that runs tokio tasks.
     pub fn break_lock(&self, key: impl IntoKey) -> Result<bool, LockError> {
         self.block("locker.break_lock(key)", async |locker| locker.break_lock(key).await)
     }
@@ -72,7 +72,7 @@ impl Locker {
     ///
     /// # Errors
     ///
-    /// As the asynchronous call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
+    /// As the asynchronous call. [`LockError::BlockingInAsync`] on a thread that runs tokio tasks.
     pub fn break_if_stale(&self, key: impl IntoKey, silent_for: Duration) -> Result<bool, LockError> {
         self.block("locker.break_if_stale(key, silent_for)", async |locker| {
             locker.break_if_stale(key, silent_for).await
@@ -83,7 +83,7 @@ impl Locker {
     ///
     /// # Errors
     ///
-    /// As the asynchronous call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
+    /// As the asynchronous call. [`LockError::BlockingInAsync`] on a thread that runs tokio tasks.
     pub fn ping(&self) -> Result<(), LockError> {
         self.block("locker.ping()", async |locker| locker.ping().await)
     }
@@ -98,7 +98,7 @@ impl Locker {
     ///
     /// # Errors
     ///
-    /// [`LockError::WouldBlock`] on a thread that runs tokio tasks.
+    /// [`LockError::BlockingInAsync`] on a thread that runs tokio tasks.
     pub fn shutdown(&self) -> Result<Drained, LockError> {
         self.block("locker.shutdown()", async |locker| Ok(locker.shutdown().await))
     }

@@ -23,7 +23,7 @@ pub(super) fn check_blocking_is_allowed(instead: &'static str) -> Result<(), Loc
     if thread_is_ending() {
         return Err(LockError::NoRuntime);
     }
-    if runs_tasks() { Err(LockError::WouldBlock { instead }) } else { Ok(()) }
+    if runs_tasks() { Err(LockError::BlockingInAsync { instead }) } else { Ok(()) }
 }
 
 /// Blocks the thread until `future` completes. Timers and connections belong to `runtime`.

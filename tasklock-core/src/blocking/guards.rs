@@ -37,7 +37,7 @@ macro_rules! guard {
             /// # Errors
             ///
             /// As [`Guard::release`](crate::Guard::release). On a thread that runs tokio tasks, the call returns
-            /// [`LockError::WouldBlock`], and the lock is released in the background.
+            /// [`LockError::BlockingInAsync`], and the lock is released in the background.
             pub fn release(self) -> Result<$outcome, LockError> {
                 check_blocking_is_allowed("guard.release()")?;
                 let _until_done = self.after_drop.into_runtime();
@@ -49,7 +49,7 @@ macro_rules! guard {
             ///
             /// # Errors
             ///
-            /// The errors of the call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
+            /// The errors of the call. [`LockError::BlockingInAsync`] on a thread that runs tokio tasks.
             pub fn call<R>(&self, call: impl AsyncFnOnce(&$guard) -> Result<R, LockError>) -> Result<R, LockError> {
                 check_blocking_is_allowed("guard")?;
                 block_on(&self.handle, call(&self.guard))
@@ -102,7 +102,7 @@ impl Guard {
     ///
     /// # Errors
     ///
-    /// As the asynchronous call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
+    /// As the asynchronous call. [`LockError::BlockingInAsync`] on a thread that runs tokio tasks.
     pub fn extend(&self, ttl: impl Into<Ttl> + Send) -> Result<(), LockError> {
         check_blocking_is_allowed("guard.extend(ttl)")?;
         block_on(&self.handle, self.guard.extend(ttl))
@@ -112,7 +112,7 @@ impl Guard {
     ///
     /// # Errors
     ///
-    /// As the asynchronous call. On a thread that runs tokio tasks, the call returns [`LockError::WouldBlock`], and the
+    /// As the asynchronous call. On a thread that runs tokio tasks, the call returns [`LockError::BlockingInAsync`], and the
     /// lock is released in the background.
     pub fn park(self, ticket: &Ticket, message: impl Into<String> + Send) -> Result<(), LockError> {
         check_blocking_is_allowed("guard.park(ticket, message)")?;

@@ -47,7 +47,7 @@ macro_rules! lock {
             ///
             /// # Errors
             ///
-            /// As the asynchronous call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
+            /// As the asynchronous call. [`LockError::BlockingInAsync`] on a thread that runs tokio tasks.
             pub fn acquire(&self) -> Result<$guard, LockError> {
                 let guard = self.block(concat!($made, ".acquire()"), async |lock| lock.acquire().await)?;
                 Ok($guard::new($into(guard), self.handle()?, self.runtime.clone()))
@@ -131,7 +131,7 @@ macro_rules! lock {
             ///
             /// # Errors
             ///
-            /// The errors of the call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
+            /// The errors of the call. [`LockError::BlockingInAsync`] on a thread that runs tokio tasks.
             pub fn call<R>(&self, call: impl AsyncFnOnce(&locks::$name) -> Result<R, LockError>) -> Result<R, LockError> {
                 self.block($made, call)
             }
@@ -213,7 +213,7 @@ impl Pool {
     ///
     /// # Errors
     ///
-    /// As the asynchronous call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
+    /// As the asynchronous call. [`LockError::BlockingInAsync`] on a thread that runs tokio tasks.
     pub fn assign<M: AsRef<str>>(&self, members: impl IntoIterator<Item = M>) -> Result<(), LockError> {
         self.block("locker.pool(name).assign(members)", async |pool| pool.assign(members).await)
     }
@@ -319,7 +319,7 @@ impl RwKey {
 
 /// The value stored with a key. Made by [`Locker::value`](super::Locker::value).
 ///
-/// Each method has the errors of its asynchronous counterpart, and [`LockError::WouldBlock`] on a thread that runs
+/// Each method has the errors of its asynchronous counterpart, and [`LockError::BlockingInAsync`] on a thread that runs
 /// tokio tasks.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is read or changed until you call one of its methods"]

@@ -4,7 +4,7 @@
 //! `tokio::task::spawn_blocking` and `block_in_place`.
 //!
 //! On a thread that runs tokio tasks, a blocking call would stop these tasks. The call fails with
-//! [`LockError::WouldBlock`] instead, which names the call to await. **Two mistakes are not detected, and can block the
+//! [`LockError::BlockingInAsync`] instead, which names the call to await. **Two mistakes are not detected, and can block the
 //! thread forever:**
 //!
 //! - A task of a `LocalSet` makes a blocking call while another task of this `LocalSet` holds the lock. This is
@@ -82,7 +82,7 @@ impl Locker {
     ///
     /// # Errors
     ///
-    /// The error of `make`. [`LockError::WouldBlock`] on a thread that runs tokio tasks. [`LockError::NoRuntime`] if
+    /// The error of `make`. [`LockError::BlockingInAsync`] on a thread that runs tokio tasks. [`LockError::NoRuntime`] if
     /// the thread cannot start.
     pub fn start(
         make: impl Future<Output = Result<crate::locker::locker::Locker, LockError>>,
@@ -98,7 +98,7 @@ impl Locker {
     ///
     /// # Errors
     ///
-    /// As the asynchronous call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
+    /// As the asynchronous call. [`LockError::BlockingInAsync`] on a thread that runs tokio tasks.
     pub fn acquire(&self, key: impl IntoKey) -> Result<Guard, LockError> {
         check_blocking_is_allowed("locker.acquire(key)")?;
         self.key(key).acquire()
@@ -122,7 +122,7 @@ impl Locker {
     ///
     /// # Errors
     ///
-    /// As the asynchronous call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
+    /// As the asynchronous call. [`LockError::BlockingInAsync`] on a thread that runs tokio tasks.
     pub fn acquire_if_free(&self, key: impl IntoKey) -> Result<Option<Guard>, LockError> {
         check_blocking_is_allowed("locker.acquire_if_free(key)")?;
         self.key(key).acquire_if_free()
@@ -200,7 +200,7 @@ impl Locker {
     ///
     /// # Errors
     ///
-    /// The errors of these calls. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
+    /// The errors of these calls. [`LockError::BlockingInAsync`] on a thread that runs tokio tasks.
     ///
     /// # Examples
     ///

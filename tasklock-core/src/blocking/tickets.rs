@@ -69,7 +69,7 @@ impl ParkedLock {
     ///
     /// # Errors
     ///
-    /// As the asynchronous call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
+    /// As the asynchronous call. [`LockError::BlockingInAsync`] on a thread that runs tokio tasks.
     pub fn renew(&self) -> Result<(), LockError> {
         check_blocking_is_allowed("locker.ticket(key, ticket).renew()")?;
         block_on(self.handle()?, self.lock.renew())
@@ -79,7 +79,7 @@ impl ParkedLock {
     ///
     /// # Errors
     ///
-    /// As the asynchronous call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
+    /// As the asynchronous call. [`LockError::BlockingInAsync`] on a thread that runs tokio tasks.
     pub fn resume(&self) -> Result<ResumedGuard, LockError> {
         check_blocking_is_allowed("locker.ticket(key, ticket).resume()")?;
         let handle = self.handle()?.clone();
@@ -92,7 +92,7 @@ impl ParkedLock {
     ///
     /// # Errors
     ///
-    /// As the asynchronous call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
+    /// As the asynchronous call. [`LockError::BlockingInAsync`] on a thread that runs tokio tasks.
     pub fn release(&self) -> Result<ReleaseOutcome, LockError> {
         check_blocking_is_allowed("locker.ticket(key, ticket).release()")?;
         block_on(self.handle()?, self.lock.release())
@@ -108,7 +108,7 @@ impl ResumedGuard {
     ///
     /// # Errors
     ///
-    /// As the asynchronous call. On a thread that runs tokio tasks, the call returns [`LockError::WouldBlock`], and the
+    /// As the asynchronous call. On a thread that runs tokio tasks, the call returns [`LockError::BlockingInAsync`], and the
     /// lock is parked in the background.
     pub fn park(self) -> Result<(), LockError> {
         check_blocking_is_allowed("guard.park()")?;
@@ -120,7 +120,7 @@ impl ResumedGuard {
     ///
     /// # Errors
     ///
-    /// As [`park`](Self::park). After [`LockError::WouldBlock`], the lock is parked, and not released.
+    /// As [`park`](Self::park). After [`LockError::BlockingInAsync`], the lock is parked, and not released.
     pub fn release(self) -> Result<ReleaseOutcome, LockError> {
         check_blocking_is_allowed("guard.release()")?;
         let _until_done = self.after_drop.into_runtime();

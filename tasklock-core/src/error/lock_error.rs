@@ -156,13 +156,12 @@ pub enum LockError {
     /// value, if tokio's own values are already destroyed.
     #[error("a locker needs a tokio runtime with timers (`enable_time`); in synchronous code use `tasklock::blocking`")]
     NoRuntime,
-    /// A blocking call was made on a thread that runs tokio tasks. **This error never means that the lock is held**:
-    /// test for that with [`is_contended`](LockError::is_contended).
+    /// A blocking call was made on a thread that runs tokio tasks.
     #[error(
         "a blocking call here would stall other tasks: await `{instead}`, or make the call in `tokio::task::spawn_blocking`"
     )]
     #[non_exhaustive]
-    WouldBlock {
+    BlockingInAsync {
         /// The asynchronous call to use instead.
         instead: &'static str,
     },

@@ -28,7 +28,7 @@ fn works(lock: &blocking::Locker) -> bool {
             guard.release().unwrap();
             true
         }
-        Err(LockError::WouldBlock { .. }) => false,
+        Err(LockError::BlockingInAsync { .. }) => false,
         Err(other) => panic!("{other}"),
     }
 }

@@ -244,7 +244,7 @@ async fn blocking_calls_inside_a_runtime() {
         (blocking::connect("memory:").map(drop).unwrap_err(), "connect(url)"),
         (view.shutdown().map(drop).unwrap_err(), "locker.shutdown()"),
     ] {
-        assert!(matches!(error, LockError::WouldBlock { .. }) && error.to_string().contains(instead), "{error}");
+        assert!(matches!(error, LockError::BlockingInAsync { .. }) && error.to_string().contains(instead), "{error}");
     }
 }
 

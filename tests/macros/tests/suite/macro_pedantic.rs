@@ -217,7 +217,7 @@ async fn all_functions_run() -> Result<(), Box<dyn std::error::Error + Send + Sy
     assert_eq!(service.run(1).await?, 1);
     assert_eq!(service.boxed(1).await?, 1);
     // On a thread that runs tasks, blocking is refused.
-    assert_matches!(service.blocking(Kind::Receipt), Err(LockError::WouldBlock { .. }));
+    assert_matches!(service.blocking(Kind::Receipt), Err(LockError::BlockingInAsync { .. }));
     assert_eq!(service.insisting(Kind::Invoice).await, 1);
     tasklock::scope(locker, async {
         assert_eq!(strict::parse("5", 0_u8).await?.1, 5);
