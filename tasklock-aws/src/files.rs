@@ -74,14 +74,15 @@ impl Files {
     /// Fails if the profile has two sets of credentials, so that the application's own SDK may use the other one.
     pub fn check_one_login(&self) -> Result<(), String> {
         let of_sdk = self.with_default_of_sdk();
-        if let Some((name, source)) = of_sdk.replaced_source(self.profile()) {
+        let name = self.profile();
+        if let Some(source) = of_sdk.replaced_source(name) {
             return Err(format!(
                 "the AWS profile {name:?} has both `{source}` and keys in {}: remove the keys, or remove `{source}` to \
                  sign with the keys; {BEFORE_A_MOVE}",
                 named(&self.credentials.path)
             ));
         }
-        let is_same = of_sdk.login(self.profile()) == self.profiles.login(self.profile());
+        let is_same = of_sdk.login(name) == self.profiles.login(name);
         if is_same { Ok(()) } else { Err(self.two_defaults("credentials")) }
     }
 

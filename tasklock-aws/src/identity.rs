@@ -93,11 +93,11 @@ impl Profiles {
         (chain.into_iter().filter_map(|name| self.get(name)?.get("role_arn")).collect(), source)
     }
 
-    /// If a profile gets its credentials from keys that replace another source, returns the profile that has both, and
-    /// the setting of that source.
-    pub(crate) fn replaced_source(&self, name: &str) -> Option<(&String, &&'static str)> {
+    /// If a profile gets its credentials from its own keys, and these replace another source, returns the setting of that
+    /// source. A source profile does not count, because there the SDK prefers the keys, too.
+    pub(crate) fn replaced_source(&self, name: &str) -> Option<&'static str> {
         let (chain, Source::Settings(source)) = self.follow(name) else { return None };
-        self.replaced.get_key_value(*chain.last()?).filter(|_| source.contains_key(ACCESS_KEY))
+        self.replaced.get(name).copied().filter(|_| chain.len() == 1 && source.contains_key(ACCESS_KEY))
     }
 
     /// Returns the first region along `source_profile`, as the SDK does.
