@@ -19,6 +19,9 @@ pub(crate) const PERMISSIONS_HINT: &str = r"add these patterns to the user's per
 const LIMITS_HINT: &str =
     "raise `max-channels` or `max-connections` of the user, or the limit of the virtual host or node";
 
+/// What to do if the broker refuses the queue of a new key because of a limit.
+const QUEUES_HINT: &str = "the broker is at its limit of queues, and each key needs one: raise `max-queues` of the virtual host, or `cluster_queue_limit`";
+
 /// An acquisition failed because all channels of the connection are in use.
 ///
 /// Each lock that is held or waited for needs a channel. Raise [`channels`](crate::RabbitConfig::channels()) and the
@@ -49,6 +52,7 @@ pub(crate) fn request_failed(action: &str, error: lapin::Error) -> BackendError 
     let text = format!("rabbitmq: {action}: {error}");
     let backend = match error.kind() {
         _ if is_over_a_limit(&error) => BackendError::transient(format!("{text} ({LIMITS_HINT})")),
+        _ if has_too_many_queues(&error) => BackendError::transient(format!("{text} ({QUEUES_HINT})")),
         ErrorKind::ProtocolError(reply) => match reply.kind() {
             AMQPErrorKind::Soft(AMQPSoftError::PRECONDITIONFAILED) if !is_consumer_timeout(&error) => {
                 BackendError::fatal(format!(
@@ -140,6 +144,13 @@ fn is_over_a_limit(error: &lapin::Error) -> bool {
     let names_a_limit = |words| reply.get_message().as_str().contains(words);
     *reply.kind() == AMQPErrorKind::Hard(AMQPHardError::NOTALLOWED)
         && ["has reached the maximum allowed", "connection limit ("].into_iter().any(names_a_limit)
+}
+
+/// Returns whether the broker has refused a new queue because of a limit. Idle queues expire, which makes room. A queue with
+/// other arguments has the same code, and a long key cuts off the words about the limit, so the start of the message decides.
+fn has_too_many_queues(error: &lapin::Error) -> bool {
+    matches!(error.kind(), ErrorKind::ProtocolError(reply)
+        if reply.get_message().as_str().starts_with("PRECONDITION_FAILED - cannot declare queue '"))
 }
 
 /// Returns whether the server has ended the connection without a reason.

@@ -1,7 +1,8 @@
-//! The channels of a client, and their limits.
+//! The channels of a client, and the broker's limits.
 
 use std::{error::Error as _, time::Duration};
 
+use futures_util::future::join_all;
 use tasklock::{LockError, errors::ChannelsInUse};
 use tasklock_tests::{
     name,
@@ -57,6 +58,35 @@ async fn a_limit_of_the_user_is_named_and_can_be_retried() {
     }
 }
 
+/// The broker's message has the queue's name before the limit, and is cut off after 255 bytes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn at_the_limit_of_queues_only_new_keys_wait() {
+    let broker = Broker::shared().await;
+    let set_limit =
+        |limit: u8| format!(r#"rabbit_vhost_limit:set(<<"few">>, [{{<<"max-queues">>, {limit}}}], <<"test">>)."#);
+    let add = r#"rabbit_vhost:add(<<"few">>, <<"test">>),
+        rabbit_auth_backend_internal:set_permissions(<<"guest">>, <<"few">>, <<".*">>, <<".*">>, <<".*">>, <<"test">>),"#;
+    broker.control(&["eval", &format!("{add} {}", set_limit(2))]).await;
+    let lock = locker(&broker.url().replacen('?', "/few?", 1)).await;
+    let held = lock.acquire("held").await.unwrap();
+    lock.synchronized("known", async {}).await.unwrap();
+
+    for key in ["new".to_owned(), "long".repeat(100)] {
+        let error = lock.key(key).patience(Duration::ZERO).acquire().await.unwrap_err();
+        let text = error.to_string();
+        assert!(error.is_retryable() && text.contains("`max-queues`") && !text.contains("delete"), "{error}");
+    }
+    let waiters = join_all((0..8).map(|number| lock.synchronized(format!("new-{number}"), async {})));
+    let others = async {
+        for _ in 0..20 {
+            lock.key("known").wait(Duration::from_secs(30)).synchronized(async {}).await.unwrap();
+        }
+        broker.control(&["eval", &set_limit(10)]).await;
+    };
+    let (waiters, ()) = tokio::join!(waiters, others);
+    assert!(waiters.iter().all(Result::is_ok) && held.is_held(), "{waiters:?}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_channel_without_a_consumer_is_used_again() {
     let broker = Broker::shared().await;
@@ -75,7 +105,6 @@ async fn a_channel_without_a_consumer_is_used_again() {
 
 #[cfg(feature = "stress")]
 mod long {
-    use futures_util::future::join_all;
     use tasklock_tests::servers::rabbitmq::builder;
 
     use super::*;
