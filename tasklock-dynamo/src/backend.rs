@@ -241,10 +241,6 @@ impl LockList for DynamoLock {
 }
 
 impl Checkup for DynamoLock {
-    fn advice(&self) -> BoxFuture<'_, StepResult<Vec<Advice>>> {
-        Box::pin(async { Ok(self.findings().await?.advice) })
-    }
-
     fn findings(&self) -> BoxFuture<'_, StepResult<Findings>> {
         Box::pin(async move { Ok(self.connection().findings().await?) })
     }

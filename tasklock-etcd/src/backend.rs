@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tasklock_core::{
     __private::{Expected, warn},
     LockError,
-    backend::{Advice, BackendError, Findings, StepResult},
+    backend::{BackendError, Findings, StepResult},
 };
 use tasklock_record::{Page, Record, RecordLock, RecordStore, Reply, StoreTime, Stored, Write};
 use tokio::time::timeout;
@@ -169,10 +169,6 @@ impl RecordStore for EtcdStore {
         };
         let date = self.cluster.run(false, get).await?;
         Ok(date.map(|date| StoreTime::new(date, Duration::from_secs(1))))
-    }
-
-    async fn advice(&self) -> StepResult<Vec<Advice>> {
-        Ok(self.findings().await?.advice)
     }
 
     async fn findings(&self) -> StepResult<Findings> {

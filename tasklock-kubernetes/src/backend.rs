@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use tasklock_core::{
     __private::{Expected, rounded, warn},
     LockError,
-    backend::{Advice, BackendError, Findings, StepResult},
+    backend::{BackendError, Findings, StepResult},
 };
 use tasklock_record::{Page, Record, RecordLock, RecordStore, Reply, Stored, Write};
 use tokio::time::timeout;
@@ -123,10 +123,6 @@ impl RecordStore for KubernetesStore {
     async fn watch(&self, key: &str, since: &Object, changed: &(dyn Fn(Stored<Object>) + Sync)) -> StepResult<()> {
         // An invalid record ends the watch, and the next read reports it.
         self.leases.watch(&self.names.of(key), since, |lease| lease.into_stored(key).map(changed).is_ok()).await
-    }
-
-    async fn advice(&self) -> StepResult<Vec<Advice>> {
-        Ok(self.findings().await?.advice)
     }
 
     async fn findings(&self) -> StepResult<Findings> {

@@ -11,8 +11,8 @@ use tasklock_core::{
     __private::{Expected, lock},
     Fencing, LockError, Locker, Reach,
     backend::{
-        AcquireReply, Advice, AsyncLock, BackendError, BoxFuture, Busy, Capabilities, Checkup, Claim, Clock, Event,
-        Expiry, Extensions, Grant, Intent, LeaseId, Mode, Mono, ReleaseReply, RenewReply, Request, StepResult,
+        AcquireReply, AsyncLock, BackendError, BoxFuture, Busy, Capabilities, Checkup, Claim, Clock, Event, Expiry,
+        Extensions, Findings, Grant, Intent, LeaseId, Mode, Mono, ReleaseReply, RenewReply, Request, StepResult,
         Validity, WaitReply, Withdrawn,
     },
     inspect::{Holder, LockState, Owner},
@@ -379,8 +379,8 @@ impl AsyncLock for RabbitLock {
 }
 
 impl Checkup for RabbitLock {
-    fn advice(&self) -> BoxFuture<'_, StepResult<Vec<Advice>>> {
-        Box::pin(async move { self.session().await?.advice().await })
+    fn findings(&self) -> BoxFuture<'_, StepResult<Findings>> {
+        Box::pin(async move { self.session().await?.advice().await.map(Findings::from) })
     }
 }
 

@@ -157,13 +157,6 @@ impl RabbitConfig {
         self
     }
 
-    /// Returns the names that [`parameter`](RabbitConfig::parameter) accepts.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn parameters(&self) -> &'static [&'static str] {
-        &PARAMETERS
-    }
-
     /// Sets the longest time for a reply and for a connection attempt: 5 s by default, and 10 ms to 60 s.
     ///
     /// # Errors

@@ -9,7 +9,7 @@ use std::{
 use tasklock_core::{
     __private::{Expected, warn},
     LockError,
-    backend::{Advice, BackendError, Findings, StepResult},
+    backend::{BackendError, Findings, StepResult},
 };
 use tasklock_record::{Page, Record, RecordLock, RecordStore, Reply, Stored, Write};
 use tokio::{runtime::Handle, time::timeout};
@@ -109,10 +109,6 @@ impl RecordStore for S3Store {
 
     async fn list(&self, prefix: &str, from: Option<&str>) -> StepResult<Page> {
         self.0.list(prefix, from).await
-    }
-
-    async fn advice(&self) -> StepResult<Vec<Advice>> {
-        Ok(self.0.findings().await?.advice)
     }
 
     async fn findings(&self) -> StepResult<Findings> {

@@ -9,14 +9,9 @@ use crate::model::key::name::Key;
 
 /// Finds settings of the store that endanger locks. Users call [`Locker::findings`](crate::Locker::findings).
 pub trait Checkup: Send + Sync {
-    /// Returns what to change. If the store does not show a setting, the backend leaves it out.
-    fn advice(&self) -> BoxFuture<'_, StepResult<Vec<Advice>>>;
-
-    /// Returns the advice, and the checks that the store did not permit. The default implementation returns only the
-    /// advice.
-    fn findings(&self) -> BoxFuture<'_, StepResult<Findings>> {
-        Box::pin(async { self.advice().await.map(Findings::from) })
-    }
+    /// Returns what to change, and the checks that the store did not permit. If the store does not show a setting, the
+    /// backend leaves it out.
+    fn findings(&self) -> BoxFuture<'_, StepResult<Findings>>;
 
     /// Returns the number of servers across which keys are sharded. A `Race` uses it to choose keys on every server.
     #[doc(hidden)]

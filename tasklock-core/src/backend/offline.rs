@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use super::{
-    AcquireReply, Advice, AsyncLock, BoxFuture, Capabilities, Checkup, Claim, Extensions, Keys, LockList, Page,
+    AcquireReply, AsyncLock, BoxFuture, Capabilities, Checkup, Claim, Extensions, Findings, Keys, LockList, Page,
     PoolChange, PoolStore, ReleaseReply, RenewReply, Request, Revoke, StepResult, Sweep, Transfer, TransferReply,
     ValueChange, ValueStore, pool_store::Health,
 };
@@ -148,7 +148,7 @@ impl LockList for Offline {
 }
 
 impl Checkup for Offline {
-    fn advice(&self) -> BoxFuture<'_, StepResult<Vec<Advice>>> {
+    fn findings(&self) -> BoxFuture<'_, StepResult<Findings>> {
         self.failing()
     }
 }

@@ -1,17 +1,13 @@
 //! Collects what `tasklock doctor` reports about the servers, the format and the user's permissions.
 
 use tasklock_core::{
-    backend::{Advice, BoxFuture, Checkup, Findings, StepResult},
+    backend::{BoxFuture, Checkup, Findings, StepResult},
     keys::Key,
 };
 
 use crate::{backend::lock::RedisLock, connection::cluster::Cluster, layout::keys::slot_of, protocol::rights};
 
 impl Checkup for RedisLock {
-    fn advice(&self) -> BoxFuture<'_, StepResult<Vec<Advice>>> {
-        Box::pin(async { Ok(self.findings().await?.advice) })
-    }
-
     fn findings(&self) -> BoxFuture<'_, StepResult<Findings>> {
         Box::pin(async {
             let on_markers = self.format.advice(|marker| self.nodes.read_marker(marker)).await?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tasklock_core::{
-    backend::{Advice, BackendError, BoxFuture, Checkup, Findings, Keys, LeaseId, LockList, Revoke, StepResult},
+    backend::{BackendError, BoxFuture, Checkup, Findings, Keys, LeaseId, LockList, Revoke, StepResult},
     keys::Key,
 };
 
@@ -69,10 +69,6 @@ impl LockList for QuorumLock {
 }
 
 impl Checkup for QuorumLock {
-    fn advice(&self) -> BoxFuture<'_, StepResult<Vec<Advice>>> {
-        Box::pin(async { Ok(self.findings().await?.advice) })
-    }
-
     fn findings(&self) -> BoxFuture<'_, StepResult<Findings>> {
         Box::pin(async move {
             let advice = self.format.advice(|marker| self.read_marker(marker, Duration::ZERO)).await?;

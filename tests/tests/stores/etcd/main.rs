@@ -63,7 +63,8 @@ pub(crate) async fn write(store: &EtcdStore, key: &str, version: Option<&EtcdVer
 }
 
 pub(crate) async fn findings(store: &EtcdStore) -> String {
-    store.advice().await.unwrap().iter().map(|advice| format!("{}: {}\n", advice.found, advice.change)).collect()
+    let advice = store.findings().await.unwrap().advice;
+    advice.iter().map(|advice| format!("{}: {}\n", advice.found, advice.change)).collect()
 }
 
 /// Watches the key, replaces its record, and waits for the notification.

@@ -98,7 +98,7 @@ async fn other_missing_rights_are_named() {
 }
 
 async fn findings(backend: &S3Lock) -> Vec<String> {
-    backend.store().advice().await.unwrap().into_iter().map(|advice| advice.found).collect()
+    backend.store().findings().await.unwrap().advice.into_iter().map(|advice| advice.found).collect()
 }
 
 #[tokio::test]
