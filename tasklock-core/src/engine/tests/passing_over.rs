@@ -60,6 +60,18 @@ fn the_middle_one_of_the_other_waiters_goes_first() {
 }
 
 #[test]
+fn an_older_waiter_goes_first_if_the_newer_ones_need_another_request() {
+    let mut process = Process::with_timeout_inferred();
+    let attempt = call(&process.acquire(11));
+    process.now = process.now.after(S(6));
+    process.acquire(12);
+    let other_terms = process.waiter_with(13, |options| options.ttl = S(5).into());
+    process.step(Input::Acquire(other_terms));
+    process.now = process.now.after(S(1));
+    assert_eq!(granted_to(&process.answer(&attempt, grant(20))), Some(12));
+}
+
+#[test]
 fn a_timeout_needs_four_close_ages_or_eight_wide_ones() {
     let wide = [4, 8, 5, 7, 4, 8, 5, 7].map(S);
     for (ages, served) in [(&[TIMEOUT; 3][..], 11), (&wide[..7], 11), (&wide, 12), (&[1, 8, 8, 8].map(S), 11)] {
