@@ -98,7 +98,8 @@ async fn a_harmful_job_is_stopped_repaired_and_repeated() {
     assert_says((status(&pasted), text(&pasted.stderr)), 64, "is no tick of this job in the zone UTC");
     // The operator accepts a tick of that hint, instead of correcting the zone.
     let in_wrong_zone = with_tick(&hours_ago(4 * 24 - 9).to_string()) + " --zone UTC";
-    assert_eq!(status(&operator.run(&in_wrong_zone, "true").await), 0);
+    let repeated = operator.run(&in_wrong_zone, "true").await;
+    assert_says((status(&repeated), text(&repeated.stderr)), 0, "in the zone Asia/Tokyo: check --cron and --zone");
 
     let report = r#"TZ=JST-9 date -d "$TASKLOCK_TICK" +%F"#;
     let date_of = |tick: &str| format!("{}\n", (tick.parse::<Timestamp>().unwrap() + NINE_HOURS).strftime("%F"));

@@ -12,6 +12,7 @@ use crate::{
         status::{Start, Status},
         ticks::{Ticks, Write},
         timetable::Timetable,
+        warning::Warning,
     },
 };
 
@@ -50,6 +51,9 @@ impl Run<'_> {
         let is_new = !ticks.exist();
         match self.write_note("start", || self.job.change_status(&self.seen_status, is_new, &begin)).await {
             Some(Err(obstacle)) => return Ok(Err(obstacle)),
+            Some(Ok(Some(Warning::Differs { here, stored }))) if self.context.trigger == Trigger::Repeat => {
+                self.warn(format!("this repeat has {here}, but the job keeps {stored}: check --cron and --zone"));
+            }
             Some(Ok(Some(mismatch))) => (self.context.warn)(mismatch),
             Some(Ok(None)) | None => {}
         }
