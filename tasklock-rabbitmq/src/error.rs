@@ -1,6 +1,7 @@
 //! Converts errors of the broker for core: whether a retry may succeed, and whether the request may have taken effect.
 
 use std::{
+    error::Error as _,
     io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, InvalidData, InvalidInput, UnexpectedEof},
     time::Duration,
 };
@@ -151,6 +152,11 @@ fn is_over_a_limit(error: &lapin::Error) -> bool {
 fn has_too_many_queues(error: &lapin::Error) -> bool {
     matches!(error.kind(), ErrorKind::ProtocolError(reply)
         if reply.get_message().as_str().starts_with("PRECONDITION_FAILED - cannot declare queue '"))
+}
+
+/// Returns whether [`request_failed`] has made this error for the limit of queues.
+pub(crate) fn is_queue_limit(error: &BackendError) -> bool {
+    error.source().and_then(|source| source.downcast_ref()).is_some_and(has_too_many_queues)
 }
 
 /// Returns whether the server has ended the connection without a reason.

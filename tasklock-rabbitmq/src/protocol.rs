@@ -2,6 +2,7 @@
 
 mod deliveries;
 mod queue;
+mod refusals;
 
 use std::{
     fmt,
@@ -30,7 +31,10 @@ use crate::{
 };
 
 use self::queue::declare;
-pub(crate) use self::queue::{is_held, refuse_later_format};
+pub(crate) use self::{
+    queue::{is_held, refuse_later_format},
+    refusals::Refusals,
+};
 
 /// The longest time that a release takes. The lock still looks held until the release is complete.
 pub(crate) const RELEASE_TIME: Duration = Duration::from_millis(250);
