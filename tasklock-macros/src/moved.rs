@@ -88,7 +88,7 @@ pub(crate) fn is_named_in(name: &Ident, expr: &Expr) -> bool {
 }
 
 /// Whether the body uses the parameter or one of its fields, and does not shadow it.
-pub(crate) fn is_used(name: &Ident, body: &Block) -> bool {
+fn is_used(name: &Ident, body: &Block) -> bool {
     let mut uses = Uses { counts_fields: true, ..Uses::of(name) };
     uses.visit_block(body);
     uses.found().is_some()
@@ -179,8 +179,9 @@ impl Uses {
                 }
                 _ => {}
             }
-            // The two dots of a range precede no field.
-            after_dot = !after_dot && matches!(&token, TokenTree::Punct(p) if p.as_char() == '.');
+            // Two dots precede no field name. They may precede a variable of which only fields are used, as in `0..page.end`.
+            let is_second_dot = after_dot && self.counts_fields;
+            after_dot = !is_second_dot && matches!(&token, TokenTree::Punct(p) if p.as_char() == '.');
         }
     }
 }

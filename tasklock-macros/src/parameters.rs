@@ -1,7 +1,7 @@
 //! Moves the parameters of a function into its body, so that they are dropped under the lock.
 //!
-//! **The body takes each owned parameter, unless `on_error` names it.** It takes even that one if it is `mut`, or if a
-//! detached body needs it. Otherwise the body would change copies of its fields, or outlive the rest of it.
+//! **The body takes each owned parameter, unless `on_error` names it.** A `mut` parameter, or one of a detached body, is
+//! taken even then if the body needs it. Otherwise the body would change copies of its fields, or outlive the rest of it.
 //!
 //! The macro sees no types, and does not guess. If an option or `on_error` needs a parameter that the body has taken, or a
 //! detached body cannot own it, the compiler reports an error. Three kinds of parameters are exempt:
@@ -25,7 +25,7 @@ use syn::{Attribute, Block, FnArg, Meta, Pat, PatIdent, ReceiverKind, Signature,
 use crate::attr::Args;
 use crate::function::{Function, FutureFn, Kind};
 use crate::key::Access;
-use crate::moved::{is_named_in, is_used, may_use, mentions};
+use crate::moved::{is_named_in, may_use, mentions};
 use crate::names::{Names, hidden};
 use crate::types::{borrows, has_no_effect_on_drop};
 
@@ -60,6 +60,7 @@ pub(crate) fn capture(function: &mut Function, args: &Args, key_values: &[&Acces
             || key_values.iter().any(|value| value.root() == name)
             || options.any(|option| contains(option, name))
     };
+    let is_needed = |name: &Ident| may_use(name, &body) || is_guard(name);
 
     if !matches!(kind, Kind::Future(_)) {
         prepare_signature(sig, &is_mentioned);
@@ -75,7 +76,7 @@ pub(crate) fn capture(function: &mut Function, args: &Args, key_values: &[&Acces
             is_key && future.future.capture.is_some() && !contains(&body, name)
         };
         // A guard, or the rest of a used parameter, would otherwise be dropped while a detached body runs.
-        let must_outlive_caller = |name: &Ident| args.detach.is_given() && (is_used(name, &body) || is_guard(name));
+        let must_outlive_caller = |name: &Ident| args.detach.is_given() && is_needed(name);
         variables.retain(|Variable { name, .. }| {
             name == RENAMED_SELF || is_moved_for_key(name) || must_outlive_caller(name)
         });
@@ -83,8 +84,8 @@ pub(crate) fn capture(function: &mut Function, args: &Args, key_values: &[&Acces
     }
     if let Some(on_error) = args.on_error_call() {
         variables.retain(|Variable { name, is_mut, .. }| {
-            let is_needed_detached = args.detach.is_given() && (may_use(name, &body) || is_guard(name));
-            *is_mut || is_needed_detached || !is_named_in(name, on_error)
+            let must_be_whole = *is_mut || args.detach.is_given();
+            must_be_whole && is_needed(name) || !is_named_in(name, on_error)
         });
     }
 

@@ -333,7 +333,30 @@ async fn the_body_takes_a_parameter_whose_name_on_error_binds_again() {
 }
 
 #[tokio::test]
-async fn on_error_keeps_a_parameter_that_a_detached_body_does_not_use() {
+async fn a_detached_future_takes_a_parameter_whose_name_it_binds_again() {
+    #[synchronized(key = "job", detach)]
+    fn detached(report: Report) -> impl Future<Output = Done> {
+        async move {
+            let report = report.rows;
+            Ok(report)
+        }
+    }
+    let drops = Drops::default();
+    locked(detached(drops.report('a'))).await.unwrap();
+    assert_eq!(drops.take(), "A");
+}
+
+#[tokio::test]
+async fn on_error_keeps_a_parameter_that_the_body_does_not_use() {
+    #[synchronized(key = "job", on_error = |error| {
+        errors.push(error);
+        Ok(0)
+    })]
+    async fn changed(mut errors: Vec<LockError>) -> Done {
+        Ok(1)
+    }
+    assert_eq!(locked(changed(Vec::new())).await.unwrap(), 1);
+
     #[synchronized(key = "job", detach, on_error = |_| Ok(label.rows))]
     async fn detached(report: Report, label: Report) -> Done {
         Ok(report.rows)

@@ -1,4 +1,4 @@
-//! The body takes a parameter that `on_error` names if it is `mut`, or if a detached body needs it.
+//! The body takes a parameter that `on_error` names if it needs it, and is detached or the parameter is `mut`.
 
 use async_trait::async_trait;
 use tasklock::synchronized;
