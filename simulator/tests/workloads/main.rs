@@ -30,7 +30,7 @@ use crate::{
 const MOST_REGRETTED: f64 = 0.025;
 const MOST_REGRETTED_IF_DETACHED: f64 = 0.05;
 const MOST_IDLE: f64 = 0.01;
-/// Sets of 600 seeds have gains around 1.7.
+/// Sets of 600 seeds have gains around 1.8.
 const LEAST_GAIN: f64 = 1.45;
 /// The gain of fewer workloads depends too much on their seeds.
 const WORKLOADS_FOR_GAIN: usize = 600;
