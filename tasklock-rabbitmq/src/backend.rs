@@ -30,9 +30,8 @@ use tokio::{
 use crate::{
     config::RabbitConfig,
     connection::{Dialer, Session},
-    error::is_queue_limit,
     layout::queue_name,
-    protocol::{RELEASE_TIME, ReceivedLock, Refusals, Subscription, is_held, refuse_later_format},
+    protocol::{RELEASE_TIME, ReceivedLock, Subscription, is_held, refuse_later_format},
 };
 
 /// The longest wait for a lock that looks free.
@@ -61,7 +60,6 @@ pub struct RabbitLock {
     connection: AsyncMutex<ConnectionState>,
     entries: Mutex<HashMap<LeaseId, Arc<Entry>>>,
     withdrawn: Withdrawn,
-    refusals: Mutex<Refusals>,
     event_sender: UnboundedSender<Event>,
     events: AsyncMutex<UnboundedReceiver<Event>>,
 }
@@ -149,7 +147,6 @@ impl RabbitLock {
             connection: AsyncMutex::new(ConnectionState::Open(session)),
             entries: Mutex::default(),
             withdrawn: Withdrawn::default(),
-            refusals: Mutex::default(),
             event_sender,
             events: AsyncMutex::new(events),
         })
@@ -203,7 +200,6 @@ impl RabbitLock {
         current: &mut Option<Arc<Subscription>>,
         request: &Request,
     ) -> StepResult<AcquireReply> {
-        lock(&self.refusals).check(&request.key, self.clock.now())?;
         let channel = self.session().await?.channel().await?;
         let (subscription, is_free) = Subscription::open(
             channel,
@@ -212,12 +208,7 @@ impl RabbitLock {
             self.config.recheck_interval(),
             self.event_sender.clone(),
         )
-        .await
-        .inspect_err(|error| {
-            if is_queue_limit(error) {
-                lock(&self.refusals).note(&request.key, error, self.clock.now());
-            }
-        })?;
+        .await?;
         *current = Some(subscription.clone());
         *lock(&entry.subscription_copy) = current.clone();
         let is_try = request.intent == Intent::Try;

@@ -1,7 +1,6 @@
 //! Converts errors of the broker for core: whether a retry may succeed, and whether the request may have taken effect.
 
 use std::{
-    error::Error as _,
     io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, InvalidData, InvalidInput, UnexpectedEof},
     time::Duration,
 };
@@ -53,7 +52,8 @@ pub(crate) fn request_failed(action: &str, error: lapin::Error) -> BackendError 
     let text = format!("rabbitmq: {action}: {error}");
     let backend = match error.kind() {
         _ if is_over_a_limit(&error) => BackendError::transient(format!("{text} ({LIMITS_HINT})")),
-        _ if has_too_many_queues(&error) => BackendError::transient(format!("{text} ({QUEUES_HINT})")),
+        // Each refusal closes a channel, so the retries of many new keys would starve the keys that have a queue.
+        _ if has_too_many_queues(&error) => BackendError::fatal(format!("{text} ({QUEUES_HINT})")),
         ErrorKind::ProtocolError(reply) => match reply.kind() {
             AMQPErrorKind::Soft(AMQPSoftError::PRECONDITIONFAILED) if !is_consumer_timeout(&error) => {
                 BackendError::fatal(format!(
@@ -147,16 +147,11 @@ fn is_over_a_limit(error: &lapin::Error) -> bool {
         && ["has reached the maximum allowed", "connection limit ("].into_iter().any(names_a_limit)
 }
 
-/// Returns whether the broker has refused a new queue because of a limit. Idle queues expire, which makes room. A queue with
-/// other arguments has the same code, and a long key cuts off the words about the limit, so the start of the message decides.
+/// Returns whether the broker has refused a new queue because of a limit. A queue with other arguments has the same code,
+/// and a long key cuts off the words about the limit, so the start of the message decides.
 fn has_too_many_queues(error: &lapin::Error) -> bool {
     matches!(error.kind(), ErrorKind::ProtocolError(reply)
         if reply.get_message().as_str().starts_with("PRECONDITION_FAILED - cannot declare queue '"))
-}
-
-/// Returns whether [`request_failed`] has made this error for the limit of queues.
-pub(crate) fn is_queue_limit(error: &BackendError) -> bool {
-    error.source().and_then(|source| source.downcast_ref()).is_some_and(has_too_many_queues)
 }
 
 /// Returns whether the server has ended the connection without a reason.

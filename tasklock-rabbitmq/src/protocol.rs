@@ -2,7 +2,6 @@
 
 mod deliveries;
 mod queue;
-mod refusals;
 
 use std::{
     fmt,
@@ -31,10 +30,7 @@ use crate::{
 };
 
 use self::queue::declare;
-pub(crate) use self::{
-    queue::{is_held, refuse_later_format},
-    refusals::Refusals,
-};
+pub(crate) use self::queue::{is_held, refuse_later_format};
 
 /// The longest time that a release takes. The lock still looks held until the release is complete.
 pub(crate) const RELEASE_TIME: Duration = Duration::from_millis(250);

@@ -2,7 +2,6 @@
 
 use std::{error::Error as _, time::Duration};
 
-use futures_util::future::join_all;
 use tasklock::{LockError, errors::ChannelsInUse};
 use tasklock_tests::{
     name,
@@ -60,7 +59,7 @@ async fn a_limit_of_the_user_is_named_and_can_be_retried() {
 
 /// The broker's message has the queue's name before the limit, and is cut off after 255 bytes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn at_the_limit_of_queues_only_new_keys_wait() {
+async fn at_the_limit_of_queues_only_new_keys_fail() {
     let broker = Broker::shared().await;
     let set_limit =
         |limit: u8| format!(r#"rabbit_vhost_limit:set(<<"few">>, [{{<<"max-queues">>, {limit}}}], <<"test">>)."#);
@@ -72,19 +71,21 @@ async fn at_the_limit_of_queues_only_new_keys_wait() {
     lock.synchronized("known", async {}).await.unwrap();
 
     for key in ["new".to_owned(), "long".repeat(100)] {
-        let error = lock.key(key).patience(Duration::ZERO).acquire().await.unwrap_err();
-        let text = error.to_string();
-        assert!(error.is_retryable() && text.contains("`max-queues`") && !text.contains("delete"), "{error}");
+        let text = lock.key(key).patience(Duration::ZERO).acquire().await.unwrap_err().to_string();
+        assert!(text.contains("`max-queues`") && !text.contains("delete"), "{text}");
     }
-    let waiters = join_all((0..8).map(|number| lock.synchronized(format!("new-{number}"), async {})));
-    let others = async {
-        for _ in 0..20 {
-            lock.key("known").wait(Duration::from_secs(30)).synchronized(async {}).await.unwrap();
+
+    // A key that was refused works as soon as it has a queue, although others are still refused.
+    broker.control(&["eval", &set_limit(3)]).await;
+    lock.synchronized("new", async {}).await.unwrap();
+    for number in 0..8 {
+        let refused = lock.key(format!("new-{number}")).patience(Duration::ZERO).acquire().await.unwrap_err();
+        for key in ["known", "new"] {
+            lock.key(key).patience(Duration::ZERO).synchronized(async {}).await.unwrap();
         }
-        broker.control(&["eval", &set_limit(10)]).await;
-    };
-    let (waiters, ()) = tokio::join!(waiters, others);
-    assert!(waiters.iter().all(Result::is_ok) && held.is_held(), "{waiters:?}");
+        assert!(!refused.is_retryable(), "{refused}");
+    }
+    assert!(held.is_held());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -105,6 +106,7 @@ async fn a_channel_without_a_consumer_is_used_again() {
 
 #[cfg(feature = "stress")]
 mod long {
+    use futures_util::future::join_all;
     use tasklock_tests::servers::rabbitmq::builder;
 
     use super::*;
