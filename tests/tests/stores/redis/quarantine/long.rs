@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use futures_util::future::try_join_all;
-use tasklock::{Locker, redis::Value};
+use futures_util::{StreamExt as _, future::try_join_all, stream};
+use tasklock::{Locker, locks::ReleaseOutcome, redis::Value};
 use tasklock_tests::{
     eventually, logged,
     servers::{RedisCluster, RedisSentinels, RedisServer, program, run},
@@ -181,7 +181,11 @@ async fn a_resharding_keeps_10_000_locks_and_starts_no_quarantine() {
             soon("a free lock", lock.synchronized(key, async {})).await.unwrap();
         }
     }
-    try_join_all(guards.into_iter().map(|guard| guard.release())).await.unwrap();
+    // A release waits only 5 s for its confirmation, which is too short for all of them at once on a busy machine.
+    let mut releases = stream::iter(guards).map(|guard| guard.release()).buffer_unordered(500);
+    while let Some(outcome) = releases.next().await {
+        assert_eq!(outcome.unwrap(), ReleaseOutcome::Released);
+    }
 }
 
 /// The pause stops the check like any other script, so switching the check off would not help.
